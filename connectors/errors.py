@@ -55,6 +55,10 @@ class TransactionAbortedError(LogUnavailableError):
     """A shared transaction was not committed, and never will be."""
 
 
+class NotSharedError(LogUnavailableError):
+    """A shared writer has written nothing of an append, but may take later ones."""
+
+
 class LogDivergedError(OffsetOutOfRangeError):
     """A new leader lacks records that were already read or written (KIP-320).
 

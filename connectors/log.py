@@ -526,13 +526,13 @@ class SharedWriter(Protocol):
     """Appends in the place of other writers of its log; see `connectors.shared_transactions`."""
 
     async def append_for(self, appends: Sequence[tuple[AtomicWriter, Append]]) -> list[list[int]]:
-        """Commit one append for each writer, and return the offsets. One call at a time.
+        """Commit an append for each owner, with all others that wait, and return the offsets.
 
-        It commits only if none of these writers was fenced before the records were written. After
-        an error it stays failed.
+        It commits only if none of their owners has been taken over.
 
         Raises:
-            TransactionAbortedError: Nothing is committed, and the writers themselves may try.
+            NotSharedError: Nothing is written, and the owners themselves may try.
+            TransactionAbortedError: Likewise, and the shared writer stays failed.
             OutcomeUnknownError: The answer to the commit never came.
         """
         ...
@@ -745,9 +745,18 @@ class Log(Protocol):
         ...
 
     async def open_shared_writer(
-        self, name: str, partitions: Collection[TopicPartition]
+        self, name: str, partitions: Collection[TopicPartition], takeover_id: str = ""
     ) -> SharedWriter:
-        """As `open_writer_of`, but it restores no marker while it writes nothing."""
+        """As `open_writer_of`, but it restores no marker while it writes nothing.
+
+        The next `announce_takeover` of `takeover_id` fences it.
+        """
+        ...
+
+    async def announce_takeover(
+        self, takeover_id: str, shared_ids: Sequence[str]
+    ) -> Mapping[str, Collection[TopicPartition]]:
+        """Fence shared writers; return the partitions of the transactions that they have begun."""
         ...
 
     async def open_unfenced_writer(self, name: str) -> AtomicWriter:

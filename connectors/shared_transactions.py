@@ -2,82 +2,56 @@
 
 A transaction costs about the same whatever it holds, so a node should not need one for each of its
 partitions. But each partition has a transactional id of its own, and that is what fences a zombie.
+A shared transaction has another id, so these rules fence it:
 
-A shared transaction therefore has another id, and commits only if Kafka says, after its records are
-written, that nobody has taken the ids of their partitions. A successor first takes the id, and then
-waits for the transactions that are open in its partition. So it either sees these records, or they
-are aborted. Use it only where the successors of all releases wait like that.
+- A topic has a *takeover id*, which has the coordinator of all its shared ids.
+- A successor takes the partition's id, and then a new epoch of the takeover id. It waits for the
+  shared transactions that have begun in its partition by then.
+- A shared writer notes that epoch when it opens. It writes only for owners that have committed by
+  themselves since, which proves that they had no successor then.
+- Once its transaction has begun, it asks for the epoch again, and aborts if that has changed.
 
-Sharing is never needed. A lone append, a large one, and all those of a round that was aborted go
-through their partitions' own writers. So a partition that takes no writes stops no other.
+Each side asks the coordinator only after that broker has stored its request. So even a broker that
+has been replaced, and does not know it, cannot hide both from each other.
+
+Sharing is never needed. A lone append, a large one, and all those of a transaction that was aborted
+go through their partitions' own writers. So a partition that takes no writes stops no other.
 """
 
 import asyncio
 import contextlib
 import math
-from collections.abc import Coroutine, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Coroutine
+from typing import Any, Final
 
 import structlog
 
-from connectors.errors import TransactionAbortedError
+from connectors.errors import NotSharedError, TransactionAbortedError
 from connectors.log import Append, AtomicWriter, Log, SharedWriter
 from connectors.retries import Retries
-from schemas.errors import DwcpError, LogError, LogUnavailableError, RecordTooLargeError
+from connectors.transactional_ids import id_beside
+from schemas.errors import DwcpError, LogError, LogUnavailableError
 
 log = structlog.get_logger(__name__)
 
-SHARED_BYTES_MAX: Final = 256 << 10  # of one partition; more is worth a transaction of its own
-ROUND_S_MAX: Final = 0.25  # then the next round begins, although this one has not ended
+SHARED_BYTES_MAX: Final = 256 << 10  # of one append; more is worth a transaction of its own
 RETRY_S: Final = 30.0  # without sharing, after a failure
+POLL_S: Final = 0.1  # while a predecessor's transaction is open
 ABANDONED_S: Final = 0.5  # longer than a live node keeps a transaction open
 EXPIRED_S: Final = 20.0  # by then, with default settings, Kafka has aborted it
 
 
-class _Request(NamedTuple):
-    owner: AtomicWriter
-    append: Append
-    offsets: "asyncio.Future[list[int]]"
-
-
-class _Part(NamedTuple):
-    """What a round has for one partition, as one append."""
-
-    owner: AtomicWriter
-    append: Append
-    requests: Sequence[_Request]
-
-    @classmethod
-    def of(cls, requests: Sequence[_Request]) -> "_Part":
-        owner, first, _ = requests[0]
-        records = [record for request in requests for record in request.append.records]
-        return cls(owner, first._replace(records=records), requests)
-
-    def succeed(self, offsets: list[int]) -> None:
-        start = 0
-        for request in self.requests:
-            stop = start + len(request.append.records)
-            if not request.offsets.done():  # else its caller was cancelled
-                request.offsets.set_result(offsets[start:stop])
-            start = stop
-
-    def fail(self, error: Exception) -> None:
-        for request in self.requests:
-            if not request.offsets.done():
-                request.offsets.set_exception(error)
-
-
 class SharedTransactions:
-    """For one topic. One round is under way at a time, and what comes meanwhile is the next.
+    """Chooses the writer for each append to one topic. The writer gathers them into transactions.
 
     Args:
         log_: The topic's cluster.
         topic: All appends go there.
         partition_count: Of the topic.
-        id_prefix: The transactional id is this and the number of one of the caller's partitions.
+        id_prefix: How the shared ids and the takeover id begin.
 
     Attributes:
-        abort_count: Of its transactions; each may have left records and a marker.
+        abort_count: The appends that were aborted; each may have left records and a marker.
     """
 
     def __init__(self, log_: Log, topic: str, partition_count: int, id_prefix: str) -> None:
@@ -86,13 +60,16 @@ class SharedTransactions:
         self._topic = topic
         self._partitions = [(topic, number) for number in range(partition_count)]
         self._id_prefix = id_prefix
-        self._waiting: dict[AtomicWriter, list[_Request]] = {}
-        self._alone: dict[asyncio.Task[None], AtomicWriter] = {}  # under way
+        self._takeover_id = f"{id_prefix}takeovers"
+        # A node uses the id with the number of one of its partitions.
+        self._shared_ids = [
+            id_beside(self._takeover_id, f"{id_prefix}{number}-")
+            for number in range(partition_count)
+        ]
+        self._pending_count = 0  # of appends
         self._writer: SharedWriter | None = None
         self._named_after: int | None = None
         self._open_at_s = -math.inf
-        self._rounds: asyncio.Task[None] | None = None
-        self._committing: asyncio.Task[None] | None = None  # the last shared transaction
         self._taking_id = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
         self._closing: set[asyncio.Task[None]] = set()
@@ -102,122 +79,74 @@ class SharedTransactions:
 
         After any `LogError` but `RecordTooLargeError`, close `owner` and open another.
         """
-        return await self.submit(owner, append)
+        self._pending_count += 1
+        try:
+            await asyncio.sleep(0)  # the other appends of a round begin in the same turn
+            if writer := self._writer_for(owner, append):
+                with contextlib.suppress(NotSharedError, TransactionAbortedError):
+                    return await self._append_shared(writer, owner, append)
+            return await owner.append(*append[:3], topic_id=append.topic_id)
+        finally:
+            self._pending_count -= 1
 
-    def submit(self, owner: AtomicWriter, append: Append) -> "asyncio.Future[list[int]]":
-        """As `append`. All that are submitted in one turn of the event loop share a round."""
-        request = _Request(owner, append, asyncio.get_running_loop().create_future())
-        self._waiting.setdefault(owner, []).append(request)
-        self._start_rounds()
-        return request.offsets
+    async def take_over(self, partition: int) -> None:
+        """Fence the shared transactions of a partition's former owners; raises `LogError`.
 
-    def take_over(self, partition: int) -> None:
-        """Begin to abort a shared transaction that a partition's last owner has left open."""
+        Call it after taking the partition's id, and before waiting for its open transactions.
+        """
         self._spawn(self._end_abandoned(partition))
+        loop = asyncio.get_running_loop()
+        began_s, is_aborting = loop.time(), False
+        while names := await self._fence(partition):
+            if loop.time() >= began_s + EXPIRED_S:
+                raise LogUnavailableError(f"the transaction of {names[0]} is still open")
+            if loop.time() >= began_s + ABANDONED_S and not is_aborting:
+                is_aborting = True
+                self._spawn(self._abort(names))
+            await asyncio.sleep(POLL_S)
 
     def release(self, partition: int) -> None:
         """Call it before a partition's writer is closed; its next owner may use its number."""
-        for owner, requests in [*self._waiting.items()]:
-            if requests[0].append.partition == partition:
-                self._begin_alone(_Part.of(self._waiting.pop(owner)))
         if partition == self._named_after:
             self._drop_writer()
 
     async def close(self) -> None:
         """Give up what is under way; close the owners first."""
         self._drop_writer()
-        self._fail_waiting()  # so that no further round begins
+        self._open_at_s = math.inf
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, *self._closing, return_exceptions=True)
-        self._fail_waiting()
 
-    def _fail_waiting(self) -> None:
-        while self._waiting:
-            _, requests = self._waiting.popitem()
-            _Part.of(requests).fail(LogUnavailableError(f"the writers of {self._topic} are closed"))
-
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.ensure_future(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        return task
 
-    def _take_parts(self) -> list[_Part]:
-        """A writer that is still busy would only make this round wait for it, too."""
-        busy = set(self._alone.values())
-        idle = [owner for owner in self._waiting if owner not in busy]
-        return [_Part.of(self._waiting.pop(owner)) for owner in idle]
+    def _writer_for(self, owner: AtomicWriter, append: Append) -> SharedWriter | None:
+        is_worthwhile = self._pending_count > 1 and append.size_bytes <= SHARED_BYTES_MAX
+        if not is_worthwhile or not owner.can_share(append.topic, append.partition):
+            return None
+        if self._writer is None:
+            self._begin_opening(append.partition)
+        return self._writer
 
-    def _start_rounds(self) -> None:
-        if self._waiting and (self._rounds is None or self._rounds.done()):
-            self._rounds = self._spawn(self._run_rounds())
-
-    async def _run_rounds(self) -> None:
-        while parts := self._take_parts():
-            await asyncio.wait(self._begin_round(parts), timeout=ROUND_S_MAX)
-
-    def _begin_round(self, parts: list[_Part]) -> list["asyncio.Task[None]"]:
-        shared = [part for part in parts if _can_share(part)] if len(parts) > 1 else []
-        if len(shared) > 1 and self._writer is None:
-            self._begin_opening(min(part.append.partition for part in shared))
-        is_busy = self._committing is not None and not self._committing.done()
-        if len(shared) <= 1 or self._writer is None or is_busy:
-            return [*map(self._begin_alone, parts)]
-        self._committing = self._begin(self._append_together(self._writer, shared), shared)
-        owners = {part.owner for part in shared}
-        alone = [part for part in parts if part.owner not in owners]
-        return [self._committing, *map(self._begin_alone, alone)]
-
-    def _begin_alone(self, part: _Part) -> "asyncio.Task[None]":
-        task = self._begin(self._append_alone(part), [part])
-        self._alone[task] = part.owner
-        task.add_done_callback(self._on_appended_alone)
-        return task
-
-    def _on_appended_alone(self, task: "asyncio.Task[None]") -> None:
-        del self._alone[task]
-        self._start_rounds()
-
-    def _begin(self, work: Coroutine[Any, Any, None], parts: list[_Part]) -> "asyncio.Task[None]":
-        """Run an append, and leave none of its callers waiting, however it ends."""
-
-        def on_done(task: "asyncio.Task[None]") -> None:
-            error = LogUnavailableError("the writer is closed") if task.cancelled() else None
-            if isinstance(failure := error or task.exception(), Exception):
-                for part in parts:
-                    part.fail(failure)
-
-        task = self._spawn(work)
-        task.add_done_callback(on_done)
-        return task
-
-    async def _append_alone(self, part: _Part) -> None:
-        topic, partition, records, _, topic_id, _ = part.append
+    async def _append_shared(
+        self, writer: SharedWriter, owner: AtomicWriter, append: Append
+    ) -> list[int]:
         try:
-            part.succeed(await part.owner.append(topic, partition, records, topic_id=topic_id))
-        except RecordTooLargeError:
-            if len(part.requests) == 1:
-                raise
-            for request in part.requests:
-                self._begin_alone(_Part.of([request]))
-
-    async def _append_together(self, writer: SharedWriter, parts: list[_Part]) -> None:
-        try:
-            offsets = await writer.append_for([(part.owner, part.append) for part in parts])
+            (offsets,) = await writer.append_for([(owner, append)])
+        except NotSharedError:
+            raise
         except LogError as error:
             if writer is self._writer:
                 self._note_failure(error)
-            if not isinstance(error, TransactionAbortedError):
-                raise
-            self.abort_count += 1
-            for part in parts:
-                self._begin_alone(part)
-                # The abort may not have arrived, if the round failed for a lost coordinator.
-                self._spawn(self._end_abandoned(part.append.partition))
-        else:
-            for part, own_offsets in zip(parts, offsets, strict=True):
-                part.succeed(own_offsets)
+            if isinstance(error, TransactionAbortedError):
+                self.abort_count += 1
+                # The abort may not have arrived, if the transaction failed for a lost coordinator.
+                self._spawn(self._end_abandoned(append.partition))
+            raise
+        return offsets
 
     def _begin_opening(self, partition: int) -> None:
         if asyncio.get_running_loop().time() >= self._open_at_s:
@@ -227,13 +156,14 @@ class SharedTransactions:
     async def _open(self, partition: int) -> None:
         try:
             async with self._taking_id:
-                name = f"{self._id_prefix}{partition}"
-                self._writer = await self._log.open_shared_writer(name, self._partitions)
+                self._writer = await self._log.open_shared_writer(
+                    self._shared_ids[partition], self._partitions, self._takeover_id
+                )
         except DwcpError as error:
             self._note_failure(error)
         else:
             self._open_at_s = -math.inf
-            if self._named_after != partition:  # it was released meanwhile
+            if self._named_after != partition:  # it was dropped meanwhile
                 self._drop_writer()
 
     def _note_failure(self, error: DwcpError) -> None:
@@ -248,8 +178,25 @@ class SharedTransactions:
             self._closing.add(task)
             task.add_done_callback(self._closing.discard)
 
+    async def _fence(self, partition: int) -> list[str]:
+        """Take a new epoch; return the shared ids whose open transactions have the partition."""
+        self._drop_writer()  # the new epoch would abort its next transaction
+        ongoing = await self._log.announce_takeover(self._takeover_id, self._shared_ids)
+        self._drop_writer()
+        return [name for name, tps in ongoing.items() if (self._topic, partition) in tps]
+
+    async def _abort(self, names: list[str]) -> None:
+        """If this fails, the transactions time out."""
+        with contextlib.suppress(DwcpError):
+            async with self._taking_id:
+                for name in names:
+                    await self._take_id(name)
+
+    async def _take_id(self, name: str) -> None:
+        await (await self._log.open_shared_writer(name, self._partitions)).close()
+
     async def _end_abandoned(self, partition: int) -> None:
-        """Without this, the partition's readers would wait until the broker's timeout."""
+        """Abort a shared transaction of any release that holds up a partition's readers."""
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + EXPIRED_S
         retries = Retries(
@@ -273,7 +220,7 @@ class SharedTransactions:
             producer = await self._log.transactional_producer((self._topic, partition), offset)
             name = (producer and producer.transactional_id) or ""
             if name.startswith(self._id_prefix):
-                await (await self._log.open_shared_writer(name, self._partitions)).close()
+                await self._take_id(name)
         return bool(name)
 
     async def _open_offset(self, partition: int) -> int | None:
@@ -284,10 +231,6 @@ class SharedTransactions:
             raise bounds
         is_open = bounds.last_stable_offset < bounds.high_watermark
         return bounds.last_stable_offset if is_open else None
-
-
-def _can_share(part: _Part) -> bool:
-    return part.owner.can_share(*part.append[:2]) and part.append.size_bytes <= SHARED_BYTES_MAX
 
 
 async def _close_quietly(writer: SharedWriter) -> None:

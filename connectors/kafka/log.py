@@ -73,7 +73,7 @@ from connectors.kafka.producer.open_transactions import producer_at, read_transa
 from connectors.kafka.producer.partitions import UNTOLD_BYTES
 from connectors.kafka.producer.producers import codec_id_of, start_producer, stop_producer
 from connectors.kafka.producer.receipts import written_keys
-from connectors.kafka.producer.shared_writer import KafkaSharedWriter
+from connectors.kafka.producer.shared_writer import KafkaSharedWriter, announce_takeover
 from connectors.kafka.producer.writer import KafkaWriter
 from connectors.kafka.protocol.topic_ids import TopicQuestion
 from connectors.log import (
@@ -147,6 +147,7 @@ class KafkaLog:
         new_cluster = partial(Cluster, self._client)
         self._markers = LostMarkers(self._cluster, new_cluster, transaction_timeout_ms)
         self._starting = asyncio.Lock()
+        self._announcing = asyncio.Lock()
         self.shared_reader = SharedReader(self._client)
 
     async def __aenter__(self) -> Self:
@@ -217,10 +218,26 @@ class KafkaLog:
         return writer
 
     async def open_shared_writer(
-        self, name: str, partitions: Collection[tuple[str, int]]
+        self, name: str, partitions: Collection[tuple[str, int]], takeover_id: str = ""
     ) -> KafkaSharedWriter:
         """See `Log`."""
-        return await self._open_writer_of(KafkaSharedWriter, name, partitions)
+        writer = await self._open_writer_of(KafkaSharedWriter, name, partitions)
+        if takeover_id:
+            async with contextlib.AsyncExitStack() as on_error:
+                on_error.push_async_callback(writer.close)
+                with mapped(f"describe {takeover_id}"):
+                    await writer.follow_takeovers(takeover_id)
+                on_error.pop_all()
+        return writer
+
+    async def announce_takeover(
+        self, takeover_id: str, shared_ids: Sequence[str]
+    ) -> Mapping[str, Collection[tuple[str, int]]]:
+        """See `Log`."""
+        with mapped(f"take {takeover_id}"):
+            # One at a time, because a coordinator refuses a request while it stores another.
+            async with asyncio.timeout(2 * self._cluster.timeout_s), self._announcing:
+                return await announce_takeover(self._cluster, takeover_id, shared_ids)
 
     async def _open_writer_of(
         self, kind: type[_W], name: str, partitions: Collection[tuple[str, int]]

@@ -105,10 +105,16 @@ class MemoryLog:
         return await self.open_writer(name)
 
     async def open_shared_writer(
-        self, _name: str, _partitions: Collection[TopicPartition]
+        self, _name: str, _partitions: Collection[TopicPartition], _takeover_id: str = ""
     ) -> "MemorySharedWriter":
         """See `Log`."""
         return MemorySharedWriter()
+
+    async def announce_takeover(
+        self, _takeover_id: str, _shared_ids: Sequence[str]
+    ) -> Mapping[str, Collection[TopicPartition]]:
+        """See `Log`. Its shared writers append through the owners, which are fenced already."""
+        return {}
 
     async def open_unfenced_writer(self, name: str) -> "MemoryWriter":
         """See `Log`."""
@@ -714,6 +720,8 @@ class MemorySharedWriter:
             raise TransactionAbortedError(str(error)) from error
         try:
             return [await owner.append(*one[:3], topic_id=one.topic_id) for owner, one in appends]
+        except RecordTooLargeError as error:
+            raise TransactionAbortedError(str(error)) from error
         except LogError as error:
             raise OutcomeUnknownError(str(error)) from error
 

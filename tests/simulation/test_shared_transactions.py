@@ -17,6 +17,7 @@ from connectors.kafka.protocol.requests import Produce
 from connectors.log import Append, NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from connectors.shared_transactions import RETRY_S, SharedTransactions
+from connectors.transactional_ids import _java_hash
 from schemas.errors import LogError, OutcomeUnknownError, RecordTooLargeError, WriterFencedError
 from streams.state.partitions.manager import shared_id_prefix
 from streams.state.partitions.transaction_monitor import TransactionMonitor
@@ -25,6 +26,8 @@ from tests.harness.simulated.broker import CODES, FakeBroker
 from tests.harness.waiting import pause_s, until
 
 PARTITIONS = range(4)
+SHARED_PREFIX = shared_id_prefix("a")
+SHARED_ID = "dwcp-a-shared-0-ackdcnlud"
 
 
 class Broker(FakeBroker):
@@ -35,6 +38,12 @@ class Broker(FakeBroker):
         self.cleanups = contextlib.AsyncExitStack()
         self.cluster.create(TopicSpec(STATE, len(PARTITIONS), 1, {"max.message.bytes": "10000"}))
         self.requests, self.held, self.holding = Counter(), set(), 0
+        self._outdated_rows = {}
+
+    def replace_coordinator(self, name):
+        """From now on, a replaced broker describes an id to its owner as it is now."""
+        (row,) = self._describe_transactions(SimpleNamespace(ids=[name])).transactions
+        self._outdated_rows[name] = row
 
     async def send(self, address, request, lane):
         name = type(request).__name__
@@ -46,6 +55,9 @@ class Broker(FakeBroker):
         if name == "OffsetForLeaderEpoch":
             return self._epoch_ends(request)
         response = await super().send(address, request, lane)
+        if name == "DescribeTransactions" and request.ids[0].startswith(SHARED_PREFIX):
+            rows = response.transactions
+            response.transactions = [self._outdated_rows.get(row[1], row) for row in rows]
         for fetch in request.partitions if name == "Fetch" else ():
             if fetch[3] < len(self._epoch_starts(*fetch[:2])) - 1:
                 fenced = PartitionData(CODES["FENCED_LEADER_EPOCH"], -1, -1, [], b"", None)
@@ -86,7 +98,7 @@ class Broker(FakeBroker):
 class Node:
     def __init__(self, broker):
         self.log = broker.attach(MemoryLog(broker.cluster))
-        self.shared = SharedTransactions(self.log, STATE, len(PARTITIONS), shared_id_prefix("a"))
+        self.shared = SharedTransactions(self.log, STATE, len(PARTITIONS), SHARED_PREFIX)
         self.writers, self._cleanups = {}, broker.cleanups
         self._cleanups.push_async_callback(self.shared.close)
         self._topic_id = broker.cluster.topic_id(STATE)
@@ -96,7 +108,7 @@ class Node:
             f"dwcp-a-{partition}", [(STATE, partition)]
         )
         self._cleanups.push_async_callback(self.writers[partition].close)
-        self.shared.take_over(partition)
+        await self.shared.take_over(partition)
 
     async def write(self, partition, text):
         append = Append(STATE, partition, [NewRecord(None, text.encode())], topic_id=self._topic_id)
@@ -119,9 +131,11 @@ async def node(broker):
     node = Node(broker)
     for partition in PARTITIONS:
         await node.take(partition)
-    for text in "ab":
-        await node.write_all(text)
-        await pause_s(0.1)
+    await node.write_all("a")
+    node.shared._begin_opening(0)
+    await pause_s(0.1)
+    await node.write_all("b")
+    await pause_s(0.1)
     broker.requests.clear()
     return node
 
@@ -168,7 +182,7 @@ async def test_an_old_commit_does_not_vouch_for_its_coordinator(broker, node):
 @pytest.mark.parametrize("step", ["AddPartitionsToTxn", "Produce", "DescribeTransactions"])
 async def test_a_zombie_loses_only_the_partition_that_was_taken(broker, node, step):
     writing = await hold(broker, step, node.write_all("c"))
-    await broker.open_writer("dwcp-a-2")  # all that release 0.4.0 does
+    await broker.open_writer("dwcp-a-2")  # all that 0.5.0 and 0.6.0 do at once
     broker.holding = 0
 
     results = await writing
@@ -176,6 +190,68 @@ async def test_a_zombie_loses_only_the_partition_that_was_taken(broker, node, st
     assert [isinstance(result, WriterFencedError) for result in results] == [0, 0, 1, 0]
     await pause_s(0.1)
     assert [broker.committed(p) for p in PARTITIONS] == [[*"abc"], [*"abc"], [*"ab"], [*"abc"]]
+
+
+@pytest.mark.parametrize("step", ["AddPartitionsToTxn", "Produce", "DescribeTransactions"])
+async def test_a_replaced_coordinator_does_not_hide_a_successor(broker, node, step):
+    """In each case the answer about the takeover id is as old as Kafka allows."""
+    broker.replace_coordinator("dwcp-a-2")
+    if step != "AddPartitionsToTxn":
+        broker.replace_coordinator(f"{SHARED_PREFIX}takeovers")
+    writing = await hold(broker, step, node.write_all("c"))
+    await Node(broker).take(2)
+    seen = await broker.decided(2)
+    broker.holding = 0
+
+    results = await writing
+
+    await pause_s(0.1)
+    assert broker.committed(2) == seen == [*"ab"]
+    assert isinstance(results[2], WriterFencedError | OutcomeUnknownError)
+
+
+async def test_a_zombie_cannot_share_through_a_new_writer(broker, node):
+    broker.replace_coordinator("dwcp-a-2")
+    await Node(broker).take(2)
+    node.shared.release(0)
+    await asyncio.gather(node.write(0, "c"), node.write(1, "c"))
+    await pause_s(0.1)
+
+    results = await node.write_all("d")
+
+    assert isinstance(results[2], WriterFencedError)
+    assert await broker.decided(2) == [*"ab"]
+
+
+async def test_a_nodes_own_takeover_aborts_nothing(broker, node):
+    await node.take(2)
+    for text in "cdef":
+        await node.write_all(text)
+        await pause_s(0.1)
+    broker.requests.clear()
+
+    await node.write_all("g")
+
+    assert (broker.requests["EndTxn"], node.shared.abort_count) == (1, 0)
+
+
+async def test_no_append_waits_long_for_a_commit_that_hangs(broker, node):
+    hanging = await hold(broker, "EndTxn", asyncio.gather(node.write(0, "c"), node.write(1, "c")))
+
+    for limit_s in (0.3, 0.05):
+        async with asyncio.timeout(limit_s):
+            await asyncio.gather(node.write(2, "c"), node.write(3, "c"))
+
+    broker.holding = 0
+    assert await hanging == [[4], [4]]
+
+
+def test_the_shared_ids_have_the_coordinator_of_the_takeover_id():
+    """Nodes of all later releases must agree on these names."""
+    shared = SharedTransactions(None, STATE, 12, SHARED_PREFIX)
+
+    assert (shared._takeover_id, shared._shared_ids[0]) == ("dwcp-a-shared-takeovers", SHARED_ID)
+    assert {*map(_java_hash, shared._shared_ids)} == {_java_hash(shared._takeover_id)}
 
 
 async def test_a_successor_sees_what_is_committed_after_it_took_the_id(broker, node):
@@ -199,6 +275,20 @@ async def test_a_successor_does_not_wait_for_the_timeout_of_a_dead_node(broker, 
     broker.holding = 0
     assert {*map(type, await writing)} == {OutcomeUnknownError}
     assert [broker.committed(p) for p in PARTITIONS] == [[*"ab"]] * 4
+
+
+async def test_a_successor_aborts_a_shared_transaction_of_an_older_release(broker, node):
+    del node
+    older = await broker.open_writer(f"{SHARED_PREFIX}0")
+    writing = await hold(broker, "EndTxn", older.append(STATE, 2, [NewRecord(None, b"c")]))
+
+    await Node(broker).take(2)
+    await pause_s(1)
+
+    assert not broker.cluster.open_transactions
+    broker.holding = 0
+    with pytest.raises(WriterFencedError):
+        await writing
 
 
 async def test_a_successor_leaves_a_users_transaction_alone(broker, node):
@@ -226,7 +316,7 @@ async def test_a_partition_without_a_leader_stops_no_other(broker, node):
     assert await broker.decided(0) == [*"abc"]
 
 
-@pytest.mark.parametrize(("usual_s", "abort_count"), [(0.0, 1), (0.4, 0)])
+@pytest.mark.parametrize(("usual_s", "abort_count"), [(0.0, 4), (0.4, 0)])
 async def test_only_an_unusually_slow_leader_is_left_behind(broker, node, usual_s, abort_count):
     delay_s = usual_s
 
@@ -286,15 +376,15 @@ async def test_sharing_resumes_after_a_failure(broker, node):
     broker.produce_errors.append("INVALID_TXN_STATE")
     await node.write_all("c")
     await pause_s(RETRY_S)
-    for text in "de":
+    for text in "def":
         await node.write_all(text)
         await pause_s(0.1)
     broker.requests.clear()
 
-    await node.write_all("f")
+    await node.write_all("g")
 
     assert broker.requests["EndTxn"] == 1
-    assert [await broker.decided(p) for p in PARTITIONS] == [[*"abcdef"]] * 4
+    assert [await broker.decided(p) for p in PARTITIONS] == [[*"abcdefg"]] * 4
 
 
 async def test_a_record_that_is_too_large_fails_alone(broker, node):
@@ -328,7 +418,7 @@ async def test_status_names_the_way_on_from_an_undecided_shared_transaction(brok
     await node.write_all("c")
     await pause_s(1)
     for _ in range(2):  # the coordinator forgets the commit
-        await broker.open_writer("dwcp-a-shared-0")
+        await broker.open_writer(SHARED_ID)
     monitor = TransactionMonitor("a", Node(broker).log, lambda: [3])
 
     running = asyncio.ensure_future(monitor.run())
@@ -337,7 +427,7 @@ async def test_status_names_the_way_on_from_an_undecided_shared_transaction(brok
 
     (row,) = monitor.to_json()
     assert row["state"] == "held_back"
-    assert "accept --transactional-id dwcp-a-shared-0" in row["message"]
+    assert f"accept --transactional-id {SHARED_ID}" in row["message"]
 
 
 async def test_records_that_were_lost_fail_the_next_append(broker, node):

@@ -35,4 +35,9 @@ def in_time_slices(work: Coroutine[Any, Any, _T]) -> Generator[Any, None, _T]:
             resume, argument = work.throw, error
         resumed_s = time.monotonic()
         others_s = resumed_s - yielded_s if awaited is None else 0.0
-        deadline_s = resumed_s + min(SLICE_MAX_S, max(SLICE_S, SHARE * others_s))
+        deadline_s = resumed_s + slice_after(others_s)
+
+
+def slice_after(others_s: float) -> float:
+    """Return the length of a slice that follows the other tasks' turn."""
+    return min(SLICE_MAX_S, max(SLICE_S, SHARE * others_s))

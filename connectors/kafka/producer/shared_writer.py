@@ -1,34 +1,40 @@
 """Writes one transaction for several writers, unless one of them is fenced: `shared_transactions`.
 
-It asks their coordinators with DescribeTransactions, which a broker answers from memory. A broker
-that is cut off from the controller does not know that it has been replaced, and could miss a
-successor. Kafka replaces it only after `broker.session.timeout.ms`, by default 9 s. So a writer
-can share only for `writer.SHARING_S` after its coordinator has last stored a commit.
+A successor of 0.5.0 or 0.6.0 takes only the partition's id. For those, the writer also asks each
+owner's coordinator. That answer comes from memory, and a broker that is cut off from the controller
+does not know that it has been replaced. Kafka replaces it only after `broker.session.timeout.ms`,
+by default 9 s. So an owner shares only for `writer.SHARING_S` after a commit of its own.
 """
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import cached_property
 from typing import Any, Final, TypeVar, cast
 
 from aiokafka import errors
+from aiokafka.client import CoordinationType
 
-from connectors.errors import TransactionAbortedError
+from connectors.errors import NotSharedError, TransactionAbortedError
+from connectors.kafka.cluster import RETRY_S, Cluster
 from connectors.kafka.connections import FAILURES, Address, gather_or_cancel
-from connectors.kafka.producer.open_transactions import describe_transaction
-from connectors.kafka.producer.outcomes import TransactionState
+from connectors.kafka.errors import is_transient
+from connectors.kafka.producer.open_transactions import describe_transaction, describe_transactions
+from connectors.kafka.producer.outcomes import Description, TransactionState
 from connectors.kafka.producer.transactions import Transactions
-from connectors.kafka.producer.writer import KafkaWriter
+from connectors.kafka.producer.writer import KafkaWriter, QueuedWrite
 from connectors.kafka.protocol.error_codes import raise_for
-from connectors.kafka.protocol.requests import DescribeTransactions
+from connectors.kafka.protocol.requests import InitProducerId
 from connectors.log import Append, AtomicWriter, TopicPartition
 from connectors.patience import Patience
 from connectors.stalls import stall_timeout
 from schemas.errors import LogError, NoLeaderError, NotEnoughReplicasError, OutcomeUnknownError
 
+STALLED_S: Final = 0.25  # then no append waits for the transaction that is under way
 OPEN_S_MAX: Final = 2.0  # an open transaction holds up the readers of all its partitions
 ABORT_S: Final = 1.0  # after that, the broker's timeout has to abort it
+_TAKEOVER_TIMEOUT_MS: Final = 1_000  # InitProducerId needs one, although no transaction follows
 
 _T = TypeVar("_T")
 
@@ -36,29 +42,66 @@ _T = TypeVar("_T")
 class KafkaSharedWriter(KafkaWriter):
     """See `SharedWriter`."""
 
-    _owners: Sequence[KafkaWriter] = ()
+    _owners: Collection[KafkaWriter] = ()  # of the transaction that is under way
+    _is_stalled = False
+    _takeover_id = ""
+    _takeover_epoch: tuple[int, int] | None = None  # with its producer id; None for an unused id
+    _noted_s = -math.inf  # when that epoch was known
 
     @cached_property
     def _patience(self) -> Patience:
         return Patience(OPEN_S_MAX)
 
+    async def follow_takeovers(self, takeover_id: str) -> None:
+        """Note the epoch of the takeover id; any later one fences this writer."""
+        self._takeover_id = takeover_id
+        self._takeover_epoch = _epoch_of((await self._describe_beside([])).get(takeover_id))
+        self._noted_s = asyncio.get_running_loop().time()
+
     async def append_for(self, appends: Sequence[tuple[AtomicWriter, Append]]) -> list[list[int]]:
         """See `SharedWriter`."""
-        owners = {append[:2]: cast("KafkaWriter", owner) for owner, append in appends}
-        self._owners = [*owners.values()]
-        for tp, owner in owners.items():
-            owner.ends.copy_to(self.ends, tp)
+        owners = [cast("KafkaWriter", owner) for owner, _ in appends]
+        if self._takeover_id and not all(map(self._has_committed_since_noting, owners)):
+            raise NotSharedError("an owner has not committed since the shared writer was opened")
+        if self._is_stalled:
+            raise _stalled()
         try:
-            offsets = await self.append_all([append for _, append in appends])
-        except OutcomeUnknownError:
+            return await self._enqueue([append for _, append in appends], owners)
+        except (NotSharedError, OutcomeUnknownError):
             raise
         except LogError as error:
-            for tp, owner in owners.items():  # aborted records may take the offsets of lost ones
-                owner.ends.doubt(tp)
             raise TransactionAbortedError(str(error)) from error
+
+    def _has_committed_since_noting(self, owner: KafkaWriter) -> bool:
+        return owner.transactional.committed_s > self._noted_s
+
+    def _check_open(self) -> None:
+        if self._failure is not None:  # its outcome may be unknown, but not that of a later append
+            raise TransactionAbortedError(str(self._failure))
+        super()._check_open()
+
+    async def _commit_group(self, group: list[QueuedWrite]) -> None:
+        self._owners = {owner for write in group for owner in write.owners}
+        owners = {
+            part.place: owner
+            for write in group
+            for part, owner in zip(write.parts, write.owners, strict=True)
+        }
         for tp, owner in owners.items():
-            self.ends.copy_to(owner.ends, tp)
-        return offsets
+            owner.ends.copy_to(self.ends, tp)
+        timer = asyncio.get_running_loop().call_later(STALLED_S, self._turn_away_waiting)
+        await super()._commit_group(group)
+        timer.cancel()
+        self._is_stalled = False
+        for tp, owner in owners.items():
+            if self._failure is None:
+                self.ends.copy_to(owner.ends, tp)
+            else:  # aborted records may take the offsets of lost ones
+                owner.ends.doubt(tp)
+
+    def _turn_away_waiting(self) -> None:
+        self._is_stalled = True
+        self._fail_waiting(_stalled())
 
     async def _transact(
         self,
@@ -120,7 +163,7 @@ class KafkaSharedWriter(KafkaWriter):
         return result
 
     async def _check_owners(self) -> None:
-        by_coordinator: dict[Address, list[Transactions]] = {}
+        by_coordinator: dict[Address, list[Transactions]] = {self._coordinator: []}
         for producer in (owner.transactional for owner in self._owners):
             if producer.coordinator is None:
                 raise errors.NotCoordinatorError(producer.name)
@@ -128,13 +171,65 @@ class KafkaSharedWriter(KafkaWriter):
         await gather_or_cancel(self._check_at(*item) for item in by_coordinator.items())
 
     async def _check_at(self, coordinator: Address, producers: list[Transactions]) -> None:
-        request = DescribeTransactions([producer.name for producer in producers], {})
-        response = await self.transactional.cluster.ask(coordinator, request)
-        identities = {}
-        for code, name, _, _, _, producer_id, epoch, *_ in response.transactions:
-            raise_for(code, name)
-            identities[name] = (producer_id, epoch)
+        names = [producer.name for producer in producers]
+        if coordinator == self._coordinator:
+            descriptions = await self._describe_beside(names)
+            if _epoch_of(descriptions.get(self._takeover_id)) != self._takeover_epoch:
+                raise errors.ProducerFenced
+        else:
+            cluster = self.transactional.cluster
+            descriptions = await describe_transactions(cluster, coordinator, names)
         for producer in producers:
-            if identities.get(producer.name) != (producer.producer_id, producer.epoch):
+            if _epoch_of(descriptions.get(producer.name)) != (producer.producer_id, producer.epoch):
                 raise errors.ProducerFenced
             await producer.check_spares(coordinator)
+
+    @property
+    def _coordinator(self) -> Address:
+        assert self.transactional.coordinator is not None, "it has granted our last request"
+        return self.transactional.coordinator
+
+    async def _describe_beside(self, names: Sequence[str]) -> dict[str, Description]:
+        """Ask our own coordinator about the takeover id, and about some others."""
+        own = self.transactional
+        all_names = [own.name, *filter(None, [self._takeover_id]), *names]
+        descriptions = await describe_transactions(own.cluster, self._coordinator, all_names)
+        if own.name not in descriptions:  # a refusal must not pass for an unused takeover id
+            raise LogError(f"Kafka does not describe the transactional id {own.name}")
+        return descriptions
+
+
+async def announce_takeover(
+    cluster: Cluster, takeover_id: str, shared_ids: Sequence[str]
+) -> dict[str, frozenset[TopicPartition]]:
+    """See `Log`; it tries until it is cancelled."""
+    if not (await cluster.capabilities()).has_transaction_list:  # nobody shares on such brokers
+        return {}
+    request = InitProducerId(takeover_id, _TAKEOVER_TIMEOUT_MS, -1, -1, {})
+    while True:
+        try:
+            coordinator = await cluster.coordinator(CoordinationType.TRANSACTION, takeover_id)
+            raise_for((await cluster.ask(coordinator, request)).error_code, takeover_id)
+            described = await describe_transactions(
+                cluster, coordinator, [takeover_id, *shared_ids]
+            )
+        except errors.TransactionalIdAuthorizationFailed:  # then the shared ids are denied too
+            return {}
+        except FAILURES as error:
+            if not is_transient(error):
+                raise
+            await asyncio.sleep(RETRY_S)
+        else:
+            return {
+                name: description.partitions
+                for name, description in described.items()
+                if description.state is TransactionState.ONGOING
+            }
+
+
+def _epoch_of(description: Description | None) -> tuple[int, int] | None:
+    return description and (description.producer_id, description.epoch)
+
+
+def _stalled() -> NotSharedError:
+    return NotSharedError("the last shared transaction has not ended yet")

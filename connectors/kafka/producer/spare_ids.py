@@ -17,7 +17,6 @@ gives an outdated answer, cannot store the commit either.
 
 import asyncio
 import contextlib
-import itertools
 import math
 from collections.abc import Collection
 from typing import Final, NamedTuple
@@ -34,6 +33,7 @@ from connectors.kafka.producer.open_transactions import (
 )
 from connectors.kafka.producer.outcomes import Description, Purpose, TransactionState
 from connectors.log import TopicPartition
+from connectors.transactional_ids import id_beside
 from schemas.errors import LogError, LogUnavailableError
 
 # Nodes of different releases must agree on these three, and on the names of the ids.
@@ -41,9 +41,6 @@ SPARE_COUNT: Final = 63
 STUCK_S: Final = 8.0  # for one transaction to complete, before its id is passed over
 TRUSTED_S: Final = 6.0  # after a commit, in which the next needs no question
 
-_HASH_BASE: Final = 31
-_HASH_RANGE: Final = 1 << 32
-_SUFFIX_LENGTH: Final = 9
 _PREPARING: Final = (TransactionState.PREPARE_ABORT, TransactionState.PREPARE_COMMIT)
 
 
@@ -176,24 +173,8 @@ class SpareIds:
 
 
 def spare_id(name: str, number: int) -> str:
-    """Return an id whose last letters give it the hash of `name`, and so the same coordinator."""
-    stem = f"{name}.spare-{number}-"
-    shortfall = (_java_hash(name) - _java_hash(stem + "a" * _SUFFIX_LENGTH)) % _HASH_RANGE
-    suffixes = map(_suffix, itertools.count(shortfall, _HASH_RANGE))
-    return stem + next(filter(str.isalpha, suffixes))
-
-
-def _suffix(value: int) -> str:
-    """Write a number in base 31, with `a` for 0. The five highest digits are no letters."""
-    digits = (value // _HASH_BASE**place % _HASH_BASE for place in reversed(range(_SUFFIX_LENGTH)))
-    return "".join(chr(ord("a") + digit) for digit in digits)
-
-
-def _java_hash(text: str) -> int:
-    value, units = 0, text.encode("utf-16-be")
-    for high, low in zip(units[::2], units[1::2], strict=True):
-        value = (value * _HASH_BASE + (high << 8 | low)) % _HASH_RANGE
-    return value
+    """Return a further id of a name, which has the same coordinator."""
+    return id_beside(name, f"{name}.spare-{number}-")
 
 
 def _epochs(descriptions: dict[str, Description]) -> dict[str, tuple[int, int]]:

@@ -79,9 +79,10 @@ class _Part(NamedTuple):
         return found
 
 
-class _Write(NamedTuple):
+class QueuedWrite(NamedTuple):
     """One append that waits for its transaction."""
 
+    owners: Sequence["KafkaWriter"]  # in a shared writer: for whom each part is written
     parts: list[_Part]
     size_bytes: int
     done: "asyncio.Future[list[list[int]]]"
@@ -122,7 +123,7 @@ class KafkaWriter:
         producer.throughput = self._unfenced.throughput = throughput
         self._name = producer.name or name
         self._append_timeout_s = append_timeout_s
-        self._waiting: deque[_Write] = deque()
+        self._waiting: deque[QueuedWrite] = deque()
         self._committing: asyncio.Task[None] | None = None
         self._watching: asyncio.Task[None] | None = None
         self._claims: dict[TopicPartition, Claim] = {}
@@ -142,14 +143,7 @@ class KafkaWriter:
 
     async def append_all(self, appends: Sequence[Append]) -> list[list[int]]:
         """See `AtomicWriter`."""
-        self._check_open()
-        parts = [await self._part(append) for append in appends]
-        self._check_open()
-        done: asyncio.Future[list[list[int]]] = asyncio.get_running_loop().create_future()
-        self._waiting.append(_Write(parts, sum(one.size_bytes for one in appends), done))
-        if self._committing is None:
-            self._committing = asyncio.ensure_future(self._commit_all())
-        return await done  # the transaction goes on if this is cancelled
+        return await self._enqueue(appends)
 
     async def append_some(
         self,
@@ -364,18 +358,37 @@ class KafkaWriter:
         if self._is_closed:
             raise LogUnavailableError(f"{self._name} is closed")
 
+    async def _enqueue(
+        self, appends: Sequence[Append], owners: Sequence["KafkaWriter"] = ()
+    ) -> list[list[int]]:
+        self._check_open()
+        parts = [await self._part(append) for append in appends]
+        self._check_open()
+        done: asyncio.Future[list[list[int]]] = asyncio.get_running_loop().create_future()
+        size_bytes = sum(append.size_bytes for append in appends)
+        self._waiting.append(QueuedWrite(owners, parts, size_bytes, done))
+        if self._committing is None:
+            self._committing = asyncio.ensure_future(self._commit_all())
+        return await done  # the transaction goes on if this is cancelled
+
     async def _commit_all(self) -> None:
         try:
             while self._waiting and self._failure is None:
                 await self._commit_group(self._take_group())
         finally:
             self._committing = None
-            for write in self._waiting:
-                if not write.done.done():
-                    write.done.set_exception(LogUnavailableError(f"{self._name} ended before"))
-            self._waiting.clear()
+            if self._waiting:
+                self._fail_waiting(self._unsent_error())
 
-    def _take_group(self) -> list[_Write]:
+    def _fail_waiting(self, error: LogError) -> None:
+        while self._waiting:
+            if not (done := self._waiting.popleft().done).done():
+                done.set_exception(error)
+
+    def _unsent_error(self) -> LogUnavailableError:
+        return LogUnavailableError(f"{self._name} sent nothing, because its last append failed")
+
+    def _take_group(self) -> list[QueuedWrite]:
         group = [self._waiting.popleft()]
         room = self._producer.room_bytes if self._producer.throughput.is_limit else GROUP_BYTES
         room = min(GROUP_BYTES, room) - group[0].size_bytes
@@ -383,7 +396,7 @@ class KafkaWriter:
             group.append(self._waiting.popleft())
         return group
 
-    async def _commit_group(self, group: list[_Write]) -> None:
+    async def _commit_group(self, group: list[QueuedWrite]) -> None:
         parts = [part for write in group for part in write.parts]
         batches: dict[TopicPartition, list[bytes]] = {}
         for part in parts:
@@ -436,7 +449,7 @@ class KafkaWriter:
         try:
             async with self._turn:
                 if self._failure is not None:
-                    raise LogUnavailableError(f"{self._name} ended before")  # noqa: TRY301
+                    raise self._unsent_error()  # noqa: TRY301
                 # A quota is waited out here, where it does not count towards the timeout.
                 if (quota_s := producer.cluster.connections.throttled_until_s - loop.time()) > 0:
                     await asyncio.sleep(quota_s)

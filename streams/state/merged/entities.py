@@ -53,12 +53,6 @@ class EntityOutput:
         """See `Output`."""
         return self._owned.merged_note
 
-    @property
-    def is_confirmed(self) -> bool:
-        """See `Output`."""
-        framing = self._framing
-        return framing is None or (framing.is_fresh and framing.merged_id == self._schema_id)
-
     async def store_note(self, note: MergedNote) -> None:
         """See `Output`."""
         await self._owned.note_merged(note)

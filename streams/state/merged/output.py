@@ -39,11 +39,6 @@ class Output(Protocol):
         ...
 
     @property
-    def is_confirmed(self) -> bool:
-        """Whether `confirm` would return at once."""
-        ...
-
-    @property
     def is_waiting(self) -> bool:
         """Whether entities are left out for something that should come in a moment."""
         ...

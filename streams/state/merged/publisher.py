@@ -6,13 +6,13 @@ Nothing is queued. Applying only notes the ids that changed, and each round writ
 they are then. After any failure all is forgotten: the next attempt compares the topic with the
 entities, as after a takeover, and writes the difference.
 
-One task begins the writes of all partitions, and waits for none: `rounds`. A partition's own task
-wakes only for a check, after an error, and for a round that has to wait for something.
+Each partition has a task of its own, so none waits for another. They write at the same moments:
+`rounds`.
 
 The topic has a transactional id of its own, so that its trouble never blocks snapshots. That id is
 taken between two writes to `dwcp.snapshots`. The first keeps a node that has lost the partition
 from fencing its successor. The second proves that every successor will fence us, not we it.
-A round's partitions share a transaction, which is fenced by their ids: `shared_transactions`.
+A round's partitions share a transaction, which a takeover fences too: `shared_transactions`.
 
 A document never goes back, because only what a successor would also arrive at is written: nothing
 until all is applied that our predecessor can have seen, and no repair before it is in a snapshot.
@@ -122,10 +122,7 @@ class MergedPublisher:
         self._transactional_id = f"{shared.id_prefix}{owned.number}"
         self._changed: set[str] = set()
         self._changed_since_s = 0.0
-        self._round_ids: list[str] = []  # that the current round has yet to write
-        self._lent_writer: AtomicWriter | None = None  # while our own task sleeps
-        self._appending: asyncio.Future[list[int]] | None = None  # with the lent writer
-        self._needs_task = asyncio.Event()
+        self._has_changed = asyncio.Event()
         self._version = 0  # the last one used
         self._topic_id = ""
         self._offsets = range(0)  # that the partition had, as far as we know
@@ -156,7 +153,7 @@ class MergedPublisher:
         await self.output.store_note(self._note)
         writer = await self._log.open_writer(self._transactional_id)
         try:
-            self._shared.transactions.take_over(self._partition)
+            await self._shared.transactions.take_over(self._partition)
             self._limit_bytes = await writer.check_partition(self._topic, self._partition)
             await catch_up(self._log, self.owned)
             with self._following():
@@ -183,7 +180,6 @@ class MergedPublisher:
                 yield
         finally:
             self._changed.clear()
-            self._round_ids.clear()
             self.left_out.clear()
 
     def _on_changed(self, entity_id: str) -> None:
@@ -191,7 +187,7 @@ class MergedPublisher:
             self._changed_since_s = asyncio.get_running_loop().time()
             if self.behind_since_s is None:
                 self.behind_since_s = self._changed_since_s
-            self._ask_for_round()
+            self._has_changed.set()
         self._changed.add(entity_id)
 
     async def _compare(self) -> None:
@@ -253,62 +249,22 @@ class MergedPublisher:
         loop = asyncio.get_running_loop()
         check_at_s = _next_check_s()
         while self.owned.phase is Phase.ACTIVE:
-            await self._lend(writer, check_at_s)
-            await self._finish_round(writer)
+            if not self._changed:
+                await self._wait_for_change(check_at_s)
+            if self._changed:
+                await self._shared.rounds.next_round()
+            if self._changed and self.owned.phase is Phase.ACTIVE:
+                await self._write_round(writer)
             if loop.time() >= check_at_s:
                 await self._check_topic(writer)
                 await self._close_segment(writer)
                 check_at_s = _next_check_s()
 
-    async def _lend(self, writer: AtomicWriter, until_s: float) -> None:
-        """Leave the writes to the node's rounds; raises the error of one that fails."""
-        self._lent_writer = writer
-        self._needs_task.clear()
-        if self._changed:
-            self._ask_for_round()
-        try:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(until_s):
-                    await self._needs_task.wait()
-        finally:
-            appending, self._appending, self._lent_writer = self._appending, None, None
-        if appending is not None:
-            self._note_written(await appending)
-
-    def _ask_for_round(self) -> None:
-        if self._lent_writer is not None and self._appending is None:
-            self._shared.rounds.join(self._write_without_waiting)
-
-    def _write_without_waiting(self) -> None:
-        """Begin a round, and wake our own task unless one append at once is all that it takes."""
-        writer, owned = self._lent_writer, self.owned
-        if writer is None or self._needs_task.is_set() or owned.phase is not Phase.ACTIVE:
-            return
-        self._begin_round()
-        must_wait = self._lacks_versions or owned.has_unsaved_merges or owned.lacks_verdicts
-        try:
-            if not must_wait and self.output.is_confirmed and (records := self._take_records()):
-                self._appending = self._submit(writer, records)
-        except Exception as error:  # noqa: BLE001 - our own task raises it, and the others go on
-            self._appending = asyncio.get_running_loop().create_future()
-            self._appending.set_exception(error)
-        if self._appending is not None:
-            self._appending.add_done_callback(self._on_appended)
-        if self._round_ids or self._appending is None:
-            self._needs_task.set()
-
-    def _on_appended(self, appending: "asyncio.Future[list[int]]") -> None:
-        has_failed = appending.cancelled() or appending.exception() is not None
-        if appending is not self._appending:  # our own task has taken it over
-            return
-        if has_failed or self._round_ids:
-            self._needs_task.set()
-            return
-        self._appending = None
-        self._note_written(appending.result())
-        self._end_round()
-        if self._changed:
-            self._ask_for_round()
+    async def _wait_for_change(self, until_s: float) -> None:
+        self._has_changed.clear()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout_at(until_s):
+                await self._has_changed.wait()
 
     async def _close_segment(self, writer: AtomicWriter) -> None:
         """Write the last deleted entity once more, or an idle partition keeps its documents.
@@ -366,46 +322,27 @@ class MergedPublisher:
 
     async def _write_round(self, writer: AtomicWriter) -> None:
         """Write all that has changed so far."""
-        self._begin_round()
-        await self._finish_round(writer)
-
-    def _begin_round(self) -> None:
-        self._round_ids += self._changed
-        self._changed = set()
-
-    async def _finish_round(self, writer: AtomicWriter) -> None:
-        while self._round_ids:
-            if self._lacks_versions:
+        entity_ids, self._changed = [*self._changed], set()
+        while entity_ids:
+            if self._version + TRANSACTION_RECORDS > self._note.reserved:
                 reserved = self._version + RESERVED_VERSIONS
                 await self.output.store_note(self._note._replace(reserved=reserved))
             await self.output.confirm()
             await self._save_repairs()
-            if records := self._take_records():
+            if records := self._take_records(entity_ids):
                 await self.owned.store_verdicts()  # a successor might review differently
-                self._note_written(await self._submit(writer, records))
+                append = Append(*self._tp, records, topic_id=self._topic_id)
+                self._note_written(await self._shared.transactions.append(writer, append))
             else:
                 await asyncio.sleep(0)
-        self._end_round()
-
-    def _end_round(self) -> None:
         self.behind_since_s = self._changed_since_s if self._changed else None
 
-    @property
-    def _lacks_versions(self) -> bool:
-        return self._version + TRANSACTION_RECORDS > self._note.reserved
-
-    def _take_records(self) -> list[NewRecord]:
+    def _take_records(self, entity_ids: list[str]) -> list[NewRecord]:
         began_s = time.thread_time()
-        records = self._next_records(self._round_ids)
+        records = self._next_records(entity_ids)
         sending_s = BATCH_CPU_S + BYTE_CPU_S * sum(record_sizes(records))
         self._shared.rounds.spend(time.thread_time() - began_s + sending_s)
         return records
-
-    def _submit(
-        self, writer: AtomicWriter, records: list[NewRecord]
-    ) -> "asyncio.Future[list[int]]":
-        append = Append(*self._tp, records, topic_id=self._topic_id)
-        return self._shared.transactions.submit(writer, append)
 
     def _note_written(self, offsets: list[int]) -> None:
         self._offsets = range(self._offsets.start, offsets[-1] + 1)

@@ -40,7 +40,6 @@ class Publishers:
         self._fail = fail
         self._running: dict[int, tuple[MergedPublisher, asyncio.Task[None]]] = {}
         self._tasks: set[asyncio.Task[None]] = set()  # also those that are ending
-        self._spawn(rounds.run)
 
     @property
     def by_partition(self) -> dict[int, MergedPublisher]:

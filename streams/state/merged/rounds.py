@@ -1,7 +1,7 @@
 """Lets a node's publishers write and check at the same moments, so that they share requests."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from connectors.log import Log, PartitionOffsets, TopicPartition
@@ -33,6 +33,9 @@ class Rounds:
         log_: The region's Kafka.
         topic: The one that is published.
         fetch_round_s: Time between the node's fetches. Waiting writers hurry those, but not these.
+
+    Attributes:
+        next_round: Returns to all its callers in one turn of the event loop, when a round begins.
     """
 
     def __init__(self, log_: Log, topic: str, fetch_round_s: float) -> None:
@@ -42,27 +45,11 @@ class Rounds:
         self._least_s = FOLLOWING_SHARE * fetch_round_s
         self._pace = Pace(credit_s=2 * ROUND_S, pause_max_s=PAUSE_MAX_S)
         self._following = Pace(credit_s=2 * fetch_round_s)
-        self._writes: dict[Callable[[], None], None] = {}  # an ordered set
-        self._has_writes = asyncio.Event()
+        self.next_round = SharedQuestion(self._begin_round, gather=self._wait_for_pace)
         self._next_check = SharedQuestion(
             self._check_all, gather=lambda: asyncio.sleep(GATHERING_S)
         )
         self._checked: set[TopicPartition] = set()
-
-    def join(self, begin_write: Callable[[], None]) -> None:
-        """Call a function once, in the next round."""
-        self._writes[begin_write] = None
-        self._has_writes.set()
-
-    async def run(self) -> None:
-        """Begin rounds until cancelled."""
-        while True:
-            await self._has_writes.wait()
-            await self._following.wait()
-            await self._pace.wait()
-            self._following.add_pause(self._least_s)
-            self._pace.add_round(self._round_s)
-            self._begin_writes()
 
     def spend(self, cpu_s: float) -> None:
         """Note what a partition's records took."""
@@ -73,11 +60,13 @@ class Rounds:
         self._checked.add((self._topic, partition))
         return await self._next_check()
 
-    def _begin_writes(self) -> None:
-        writes, self._writes = self._writes, {}
-        self._has_writes.clear()
-        for begin_write in writes:
-            begin_write()
+    async def _wait_for_pace(self) -> None:
+        await self._following.wait()
+        await self._pace.wait()
+
+    async def _begin_round(self) -> None:
+        self._following.add_pause(self._least_s)
+        self._pace.add_round(self._round_s)
 
     async def _check_all(self) -> TopicCheck:
         partitions, self._checked = self._checked, set()

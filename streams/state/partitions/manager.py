@@ -313,10 +313,11 @@ class PartitionManager:
             if preloaded is not None and not await preloaded.catch_up():
                 log.info("preload.outdated", partition=number)
                 preloaded = None
+            async with assignment.until_revoked(number):
+                await self.context.transactions.take_over(number)
         except BaseException:
             await writer.close()
             raise
-        self.context.transactions.take_over(number)
         partition = OwnedPartition(number, self.context, writer, self._on_lost, preloaded)
         self._owned[number] = partition
         try:

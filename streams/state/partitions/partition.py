@@ -265,11 +265,6 @@ class OwnedPartition:
             self.receipts.expect(record)
         return offsets
 
-    @property
-    def lacks_verdicts(self) -> bool:
-        """Whether `store_verdicts` would wait."""
-        return self._amender.reviewed.end < self.state.vector.get(self._region, 0)
-
     async def store_verdicts(self) -> None:
         """Return when the amendments of all that is applied now are durable."""
         await self._amender.store_verdicts()

@@ -17,6 +17,7 @@ _WRITES: Final = "simulation/network/test_write_rounds.py"
 _TAKEOVERS: Final = "simulation/network/service_logs/test_log_takeovers.py"
 _GROUPS: Final = "simulation/test_many_groups.py"
 _LOG_COMMANDS: Final = "simulation/network/service_logs/test_log_commands.py"
+_SHARED: Final = "simulation/test_shared_transactions.py"
 _ROUNDS: Final = "simulation/test_state_rounds.py"
 
 
@@ -152,19 +153,37 @@ GUARDS: Final = {
     ),
     Mutant(
         "a round publishes repairs that are in no snapshot",
-        "streams.state.merged.publisher:MergedPublisher._write_without_waiting",
-        " or owned.has_unsaved_merges",
-        "",
+        "streams.state.merged.publisher:MergedPublisher._write_round",
+        "await self._save_repairs()",
+        "pass",
     ): GuardTest(
         "simulation/test_merged_topic.py",
         "test_state_from_a_peer_is_published_once_a_kill_cannot_undo_it",
     ),
     Mutant(
         "a round publishes before its verdicts are durable",
-        "streams.state.merged.publisher:MergedPublisher._write_without_waiting",
-        " or owned.lacks_verdicts",
-        "",
+        "streams.state.merged.publisher:MergedPublisher._write_round",
+        "await self.owned.store_verdicts()",
+        "pass",
     ): GuardTest(_ROUNDS, "test_a_partition_whose_verdicts_are_not_durable_is_published_later"),
+    Mutant(
+        "a shared writer overlooks a takeover",
+        "connectors.kafka.producer.shared_writer:KafkaSharedWriter._check_at",
+        "!= self._takeover_epoch",
+        "is False",
+    ): GuardTest(_SHARED, "test_a_replaced_coordinator_does_not_hide_a_successor"),
+    Mutant(
+        "a zombie shares again after it has opened another writer",
+        "connectors.kafka.producer.shared_writer:KafkaSharedWriter._has_committed_since_noting",
+        "> self._noted_s",
+        "> 0",
+    ): GuardTest(_SHARED, "test_a_zombie_cannot_share_through_a_new_writer"),
+    Mutant(
+        "a successor does not wait for a shared transaction that has no records yet",
+        "connectors.shared_transactions:SharedTransactions._fence",
+        "if (self._topic, partition) in tps",
+        "if not tps",
+    ): GuardTest(_SHARED, "test_a_replaced_coordinator_does_not_hide_a_successor"),
     Mutant(
         "a takeover prefers its own copy to a longer one",
         "streams.service_logs.membership:Survey.best",

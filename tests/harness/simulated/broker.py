@@ -174,6 +174,7 @@ class FakeBroker:
         process = self.new_process()
         log.open_writer, log.open_writer_of = process.open_writer, process.open_writer_of
         log.open_shared_writer = process.open_shared_writer
+        log.announce_takeover = process.announce_takeover
         log.transactional_producer = process.transactional_producer
         log.end_hanging_transactions = process.end_hanging_transactions
         log.undecided_transactions = process.undecided_transactions

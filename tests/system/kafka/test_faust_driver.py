@@ -27,7 +27,7 @@ async def test_a_backlog_comes_in_batches_and_stays_in_kafka(
     kafka_broker, tmp_path, monkeypatch, is_stuck
 ):
     if not is_stuck:
-        monkeypatch.setattr(round_applier, "STUCK_S", 3_600)
+        monkeypatch.setattr(round_applier, "IDLE_S", 3_600)
     bootstrap, offsets, batch_sizes, errors = kafka_broker.bootstrap, [], [], []
     topic = tmp_path.name
     log = KafkaLog({"bootstrap_servers": bootstrap, "compression_type": None})

@@ -22,6 +22,7 @@ from connectors.errors import TransactionAbortedError
 from connectors.kafka import clients
 from connectors.kafka.log import KafkaLog
 from connectors.log import Append, LogRecord, NewRecord, TopicSpec
+from connectors.transactional_ids import id_beside
 from schemas.errors import (
     LogError,
     LogUnavailableError,
@@ -420,9 +421,38 @@ async def test_an_append_to_a_topic_that_nobody_names_ends_when_its_log_is_close
             await appending
 
 
-async def test_a_shared_transaction_is_fenced_by_the_id_of_each_partition(cluster, monkeypatch):
-    for limit in ("OPEN_S_MAX", "ABORT_S"):
+@pytest.fixture
+def patient_sharing(monkeypatch):
+    for limit in ("OPEN_S_MAX", "ABORT_S", "STALLED_S"):
         monkeypatch.setattr(f"connectors.kafka.producer.shared_writer.{limit}", 60)
+
+
+@pytest.mark.usefixtures("patient_sharing")
+async def test_a_takeover_fences_a_shared_writer_at_its_own_coordinator(cluster):
+    log, topic = cluster.log, unique_topic("takeover")
+    await log.create_topics([TopicSpec(topic, 1)])
+    takeover_id = f"{topic}-takeovers"
+    name = id_beside(takeover_id, f"{topic}-shared-")
+    append = Append(topic, 0, [NewRecord(None, b"value")])
+    owner = await log.open_writer_of(f"{topic}-0", [(topic, 0)])
+    shared = await log.open_shared_writer(name, [], takeover_id)
+    await owner.append_all([append])
+    await shared.append_for([(owner, append)])
+
+    assert await log.announce_takeover(takeover_id, [name]) == {}
+    with pytest.raises(TransactionAbortedError, match="another node took over"):
+        await shared.append_for([(owner, append)])
+
+    begun = await log.open_shared_writer(name, [], takeover_id)
+    await begun.transactional.begin([(topic, 0)], is_patient=True)
+    assert await log.announce_takeover(takeover_id, [name]) == {name: {(topic, 0)}}
+    await begun.transactional.end(commit=True)
+    for writer in (owner, shared, begun):
+        await writer.close()
+
+
+@pytest.mark.usefixtures("patient_sharing")
+async def test_a_shared_transaction_is_fenced_by_the_id_of_each_partition(cluster):
     log, topic = cluster.log, unique_topic("shared")
     await log.create_topics([TopicSpec(topic, 2)])
     tps = [(topic, 0), (topic, 1)]

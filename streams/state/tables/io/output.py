@@ -49,8 +49,6 @@ class _Plan(NamedTuple):
 class RowOutput:
     """See `Output`."""
 
-    is_confirmed = True  # the catalog tells of new ids, and those rows are then written again
-
     def __init__(
         self, context: TableContext, topic: str, catalog: ShapeCatalog, owned: OwnedPartition
     ) -> None:
@@ -81,7 +79,7 @@ class RowOutput:
         await self._catalog.tell_keys_apart()
 
     async def confirm(self) -> None:
-        """See `Output`."""
+        """See `Output`. The catalog tells of new ids, and those rows are then written again."""
 
     def forget(self) -> None:
         """See `Output`."""
