@@ -15,7 +15,10 @@ _entry_of = lru_cache(4_096)(entry_of)
 async def snapshot(stage):
     """Return all that a request might change, by name, once background work has had its turn."""
     await pause_s(_SETTLE_S)
-    state = {}
+    state = {
+        "cuts of the demo": stage.demo_link.cut.call_count,
+        "kills of the demo": stage.demo_region.kill.call_count,
+    }
     for region in stage.world:
         cluster = region.cluster
         for topic in {*cluster.topics()}.difference(_IGNORED_TOPICS):
@@ -42,7 +45,8 @@ async def effects_of(stage, example, requests):
     before = await snapshot(stage)
     answers = [await stage.send(request, example.read_s) for request in requests]
     after = await snapshot(stage)
-    return answers, {name for name in before | after if before.get(name) != after.get(name)}
+    changed = (name for name in before | after if before.get(name) != after.get(name))
+    return answers, {*map(stage.generalized, changed)}
 
 
 def _command_count(region):

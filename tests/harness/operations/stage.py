@@ -6,7 +6,7 @@ import json
 import time
 from functools import cached_property
 from string import Template
-from unittest.mock import Mock, patch
+from unittest.mock import AsyncMock, Mock, patch
 
 from aiohttp import ClientResponseError
 
@@ -16,6 +16,8 @@ from dwcp.demo.switch import RegionSwitch
 from schemas.clocks import pack_stamp
 from streams import topics
 from streams.placement.decide import decide
+from streams.security.announcements import PREFIX, Announcement
+from streams.settings_topic import save_settings
 from tests.harness import events
 from tests.harness.operations.examples import Request, Token, load
 from tests.harness.simulated.guest_move import GuestMove
@@ -81,6 +83,8 @@ class Stage:
 
     def __init__(self, world):
         self.world = world
+        self.demo_link = Mock(is_cut=False)
+        self.demo_region = Mock(is_running=True, url="http://localhost", stop=AsyncMock())
         self._variables = {"n": 100}
         self._group = None
         self._prepared = None
@@ -93,6 +97,10 @@ class Stage:
         if not (request.is_read or answer.is_refusal or example.changes_nothing or is_dry_run):
             self.begin_again()
         return answer
+
+    def generalized(self, name):
+        """Put `$n` back into a name, so that it is the same in each attempt at an example."""
+        return name.replace(str(self._variables["n"]), "$n")
 
     def begin_again(self):
         self._prepared = None
@@ -159,6 +167,16 @@ class Stage:
         await log.create_topics([TopicSpec(name, 1)])
         await log.append(name, 0, [NewRecord(b"key", b"value")] * 3)
 
+    async def topic_id(self, place):
+        """Make the id of `REGION/TOPIC` `$topic_id`."""
+        region, name = place.split("/")
+        self._variables["topic_id"] = self.world[region].cluster.topic_id(name)
+
+    async def log_append_time(self, place):
+        """Let Kafka set the timestamps of `REGION/TOPIC`, which a replay has to override."""
+        region, name = place.split("/")
+        self.world[region].cluster.set_settings(name, {"message.timestamp.type": "LogAppendTime"})
+
     async def group(self, name):
         """Let a group of west have read a record of `orders`. It replaces the previous one."""
         for region in self.world:
@@ -169,6 +187,15 @@ class Stage:
     async def authorizer(self, region):
         self.world[region].cluster.has_authorizer = True
         self.world[region].cluster.is_open = True
+
+    async def lose_acls(self, region):
+        self.world[region].cluster.acls.clear()
+
+    async def absent_node(self, name):
+        """Store the announcement of a node of east that no longer runs."""
+        announcement = Announcement(node=name, group="gone", host=name, url="")
+        settings = {PREFIX + announcement.key: announcement.model_dump()}
+        await save_settings(self.world["east"].open_log(), settings)
 
     async def image(self, name):
         (self.world.folder / "east" / name).write_bytes(b"an image")
@@ -194,8 +221,9 @@ async def full_stage(area):
     rare = Timers.BESIDE_STATE if area == "state" else Timers.ALL
     async with web_world(["east", "west"], rare) as world:
         world.enter_context(patch("streams.placement.agent._decide", _decide_in_process))
-        switch = RegionSwitch(Mock(is_running=True, url="http://localhost"), asyncio.Event().wait)
-        demo = DemoControl({("east", "west"): [Mock(is_cut=False)]}, {"west": switch})
+        stage = Stage(world)
+        switch = RegionSwitch(stage.demo_region, asyncio.Event().wait)
+        demo = DemoControl({("east", "west"): [stage.demo_link]}, {"west": switch})
         await demo.start()
         world.push_async_callback(demo.stop)
         modules = {name: _ALL_MODULES[name] for name in _MODULES_BY_AREA.get(area, _ALL_MODULES)}
@@ -219,7 +247,6 @@ async def full_stage(area):
             await east.elected()
         await east.start()
         await pause_s(5)
-        stage = Stage(world)
         await stage.run(load(area)[0])
         yield stage
 

@@ -27,3 +27,5 @@ GET /demo/links:
 POST /demo/links: {body: {from: east, to: west, is_cut: false}, changes_nothing: true}
 GET /demo/regions: {shows: [state]}
 POST /demo/regions: {body: {region: west, is_killed: false}, changes_nothing: true}
+POST /demo/links (a cut): {body: {from: east, to: west, is_cut: true}, is_brief: true}
+POST /demo/regions (a kill): {body: {region: west, is_killed: true}, is_brief: true}

@@ -74,3 +74,33 @@ POST /mirror/fence:
   parameters: {dry_run: true, cutover: west/east/orders}
   fields: {to: east, lift: true, ignore: ["User:b"]}
   shows: [acls]
+POST /mirror/forget-acls (a lost fence):
+  before:
+    - authorizer: east
+    - topic: east/t$n
+    - POST /mirror/fence: {region: east, topics: [t$n], producers: ["User:a"], open: [east]}
+    - lose_acls: east
+  body: {}
+  is_brief: true
+POST /mirror/reconcile (stranded records):
+  before: &stranded
+    - topic: west/t$n
+    - POST /mirror: {from: west, topic: t$n, same_name: true}
+    - wait_s: 1
+    - POST /mirror/promote: {from: west, topic: t$n, force: true}
+    - topic: west/t$n
+    - west-0 POST /mirror/reverse: {from: east, topic: t$n}
+    - topic_id: east/t$n
+  body: &replay
+    home: west
+    choices: [replay]
+    partitions:
+      - {topic: t$n, partition: 0, survivor_id: $topic_id, promoted_at: 3, from_offset: 3, to_offset: 6, records: 3}
+  is_brief: true
+POST /mirror/settings/undo (after a replay):
+  before:
+    - run: *stranded
+    - log_append_time: east/t$n
+    - POST /mirror/reconcile: *replay
+  body: {from: west, topics: [t$n]}
+  is_brief: true

@@ -39,3 +39,4 @@ POST /federation/leave:
 POST /federation/retire: {body: {nodes: [gone-$n]}, changes_nothing: true}
 POST /federation/evict: {before: *joined, body: {region: r$n}, fields: {if_silent: true}, shows: [state]}
 POST /federation/join: {body: *peer, fields: {from_file: true}, shows: [state]}
+POST /federation/retire (an absent node): {before: [absent_node: gone-$n], body: {nodes: [gone-$n]}, is_brief: true}

@@ -68,3 +68,6 @@ GET /keys/remains?subject=patients/gone&request=$request (an erasure):
   parameters: {wait_s: 20}
   shows: [stage]
   is_brief: true
+POST /keys/rewrap (a key):
+  before: [POST /state: {entity: patients/$n, document: {}}]
+  is_brief: true
