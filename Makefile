@@ -11,7 +11,7 @@ PARALLEL = -n $(JOBS) --dist loadfile --no-loadscope-reorder
 # Tests start hundreds of Python processes; each would compile our source again.
 unexport PYTHONDONTWRITEBYTECODE
 # A seed repeats its run only if sets of strings keep their order.
-test test-simulation test-soak simulate simulate-gossip consensus mutants: export PYTHONHASHSEED ?= 0
+test test-simulation release-check simulate simulate-gossip consensus mutants: export PYTHONHASHSEED ?= 0
 # Simulated nodes are driven through the Python client.
 simulate simulate-gossip mutants bench-gossip: export PYTHONPATH := $(CURDIR)/clients/python
 
@@ -47,12 +47,11 @@ test-simulation: $(VENV)/.quick-tests ## The tests in virtual time, with Kafka i
 test-slow: $(VENV)/.dev warm-up ## The system tests not marked long: real brokers, sockets and processes.
 	$(BIN)/python -m pytest $(PARALLEL) tests/system tests/harness --ignore tests/system/smoke -m "not containers and not long" $(ARGS)
 
-test-soak: $(VENV)/.dev warm-up ## Before a release, not in CI: all system and long tests, kill runs, more seeds and examples.
-	$(BIN)/python -m pytest $(PARALLEL) tests/soak tests/unit --hypothesis-profile soak --timeout 900 $(ARGS)
-	@# Whole files, because a long test may continue from what an earlier one left in a shared cluster.
-	$(BIN)/python -m pytest $(PARALLEL) tests/system tests/harness -m "long or not containers" $(ARGS) || test $$? = 5 # ARGS chose none
-	$(BIN)/python -m pytest $(PARALLEL) tests/simulation -m long $(ARGS) || test $$? = 5
-	RACES=all $(BIN)/python -m pytest $(PARALLEL) tests/simulation/races --timeout 0 $(ARGS) || test $$? = 5
+release-check: $(VENV)/.dev warm-up ## All that CI leaves out; takes hours. For a part: STAGES="mutants kills".
+	@STAGES="$(STAGES)" JOBS=$(JOBS) bash .ci/release-check $(ARGS)
+
+test-soak: STAGES = properties soak long-system long-simulation races
+test-soak: release-check ## Its stages of tests: the long ones, short kill runs, more seeds and examples.
 
 test-go: $(VENV)/.dev warm-up ## The Go client and its examples against real regions.
 	$(BIN)/python -m pytest tests/system/state/test_service_calls.py tests/system/state/test_fleet_example.py tests/system/service_calls -k "test_go or fleet" $(ARGS)

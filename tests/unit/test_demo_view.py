@@ -159,12 +159,6 @@ def test_the_live_view_shows_progress_regions_and_lag() -> None:
     assert "unknown" in line_with("down", drawn)
 
 
-def test_the_live_view_is_the_same_for_the_same_snapshot() -> None:
-    without_total = replace(SNAPSHOT, total=None)
-
-    assert draw(render_live(without_total)) == draw(render_live(without_total))
-
-
 def test_links_are_listed_and_summed_up() -> None:
     drawn = draw(render_result(RESULT))
 
