@@ -18,6 +18,7 @@ from tests.harness.web_node import added_middleware
 WRONG_TEXTS = ("", "\0é[", "-1", "nan", "9" * 5_000)
 WRONG_VALUES = (None, "\0é[", "\ud800", "x" * 300, 10**20, 1e308, float("nan"), [[None]], {"": []})
 PUBLIC = {"GET /", "GET /ready", "GET /console/{name}", "POST /login"}
+READS_BY_POST = {"POST /login", "POST /mirror/stranded"}
 ROUNDS = 3
 
 
@@ -124,6 +125,13 @@ def test_every_operation_has_an_example():
     shown = {operation_of(example) for area in AREAS for example in load(area)[1]}
 
     assert not [operation.name for operation in all_operations() if operation not in shown]
+
+
+def test_every_write_has_an_example_with_an_effect():
+    examples = [example for area in AREAS for example in load(area)[1]]
+    effective = {operation_of(example) for example in examples if not example.changes_nothing}
+
+    assert {each.name for each in all_operations() if each not in effective} == READS_BY_POST
 
 
 def test_only_probes_and_the_login_page_need_no_token():

@@ -18,6 +18,8 @@ async def snapshot(stage):
     state = {
         "cuts of the demo": stage.demo_link.cut.call_count,
         "kills of the demo": stage.demo_region.kill.call_count,
+        "comparisons with peers": stage.verify_state.call_count,
+        "forced probes": _forced_probe_count(stage),
     }
     for region in stage.world:
         cluster = region.cluster
@@ -47,6 +49,11 @@ async def effects_of(stage, example, requests):
     after = await snapshot(stage)
     changed = (name for name in before | after if before.get(name) != after.get(name))
     return answers, {*map(stage.generalized, changed)}
+
+
+def _forced_probe_count(stage):
+    """The dry run of a move may probe too, but it accepts a recent measurement."""
+    return sum(call.args[-1].max_age_s == 0 for call in stage.ask_capacity.call_args_list)
 
 
 def _command_count(region):

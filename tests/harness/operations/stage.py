@@ -15,9 +15,11 @@ from dwcp.demo.control import DemoControl
 from dwcp.demo.switch import RegionSwitch
 from schemas.clocks import pack_stamp
 from streams import topics
+from streams.links.io.capacities import LinkCapacities
 from streams.placement.decide import decide
 from streams.security.announcements import PREFIX, Announcement
 from streams.settings_topic import save_settings
+from streams.state.repair.verifier import Verifier
 from tests.harness import events
 from tests.harness.operations.examples import Request, Token, load
 from tests.harness.simulated.guest_move import GuestMove
@@ -85,6 +87,8 @@ class Stage:
         self.world = world
         self.demo_link = Mock(is_cut=False)
         self.demo_region = Mock(is_running=True, url="http://localhost", stop=AsyncMock())
+        self.ask_capacity = world.enter_context(_spy_on(LinkCapacities, "ask"))
+        self.verify_state = world.enter_context(_spy_on(Verifier, "verify"))
         self._variables = {"n": 100}
         self._group = None
         self._prepared = None
@@ -263,6 +267,11 @@ async def lone_stage(*, mirrors):
             )
         await world.start("east")
         yield Stage(world)
+
+
+def _spy_on(class_, method):
+    """Record the calls of a method whose work leaves no trace in Kafka."""
+    return patch.object(class_, method, autospec=True, side_effect=getattr(class_, method))
 
 
 async def _decide_in_process(request):

@@ -14,7 +14,7 @@ POST /placements:
   parameters: {dry_run: true}
   shows: [tasks]
 DELETE /placements/shop-$n: {before: [POST /placements: {<<: *graph, name: shop-$n}]}
-POST /links/probe: {body: {peer: west}, changes_nothing: true}
+POST /links/probe: {body: {peer: west}}
 POST /links/shape:
   before: [POST /links/shape: {pacing_mbit_s: 0, shares: {state: 8}}]
   body: {peer: west, pacing_mbit_s: 50}

@@ -37,7 +37,7 @@ GET /ownership:
 GET /federation/metrics:
 GET /federation/sync/vm-1: {parameters: {regions: west, wait_s: 1}}
 GET /keys/remains?subject=patients/1: {parameters: {search_s: 5}, options: {Dwcp-End-Marker: "true"}}
-POST /state/verify: {shows: [is_equal], changes_nothing: true}
+POST /state/verify: {shows: [is_equal]}
 POST /state:
   body: {entity: vm-$n, type: vm, document: {host: h1}}
   parameters: {dry_run: true, token: $token, ttl_s: 5}
