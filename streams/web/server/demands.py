@@ -33,7 +33,8 @@ _DEMANDS: Final = (
     "changed_from",
     "expected",
 )
-_SYNONYMS: Final = {"after": "token", "stale": "", "maxstale": "max_staleness_s"}
+_DEMANDS_BY_LETTERS: Final = {demand.replace("_", ""): demand for demand in _DEMANDS}
+_SYNONYMS: Final = {"after": "token", "maxstale": "max_staleness_s"}
 _SIMILARITY_MIN: Final = 0.8
 _CONDITION: Final = 'use If-Match or If-None-Match on POST /state, or "expected" in a POST /kv/KEY'
 _FRESHNESS: Final = ("token", "max_staleness_s")
@@ -83,6 +84,8 @@ class DemandCheck:
             return
         if demand in self._parameters:
             raise InvalidChangeError(name, value, f"there is no such parameter: write {demand}")
+        if operation.is_read and not _named_demand(name):
+            return  # it only resembles a parameter of other routes, as `there` does `where`
         # Without a token or a bound, which are checked, `on_stale` asks for nothing.
         if demand == "on_stale" or (demand in _FRESHNESS and not operation.may_be_stale):
             return
@@ -138,16 +141,25 @@ def refuse_in_body(operation: AnyOperation, fields: Mapping[str, Any], remedy: s
 
 def _demand_of(name: str) -> str:
     """Return the demand that a name is, or is a misspelling of; else nothing."""
-    if name in _DEMANDS:
-        return name
-    letters = re.sub(r"[^a-z]", "", name[:100].lower())
+    if demand := _named_demand(name):
+        return demand
+    letters = _letters(name)
+    if letters == "stale":  # a flag of its own, which resembles `on_stale`
+        return ""
+    similar = difflib.get_close_matches(letters, _DEMANDS_BY_LETTERS, 1, _SIMILARITY_MIN)
+    return _DEMANDS_BY_LETTERS[similar[0]] if similar else ""
+
+
+def _named_demand(name: str) -> str:
+    """Return the demand that a name or its synonym is, in any case and punctuation."""
+    letters = _letters(name)
     if "staleness" in letters:
         return "max_staleness_s"
-    if letters in _SYNONYMS:
-        return _SYNONYMS[letters]
-    demands = {demand.replace("_", ""): demand for demand in _DEMANDS}
-    similar = difflib.get_close_matches(letters, demands, 1, _SIMILARITY_MIN)
-    return demands[similar[0]] if similar else ""
+    return _SYNONYMS.get(letters) or _DEMANDS_BY_LETTERS.get(letters, "")
+
+
+def _letters(name: str) -> str:
+    return re.sub(r"[^a-z]", "", name[:100].lower())
 
 
 def _asks_nothing(demand: str, value: str) -> bool:

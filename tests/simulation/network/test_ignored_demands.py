@@ -152,6 +152,10 @@ REFUSED = [
     ("/kv/jobs/e?max_staleness_s=1&stale=true", None),
     (f"/kv/shared/e?token={AHEAD}", {"value": 2}),
     ("/state/e?changed_from=1", None),
+    ("/state/e?changedFrom=1", None),
+    ("/status?where=/n=1", None),
+    ("/state?whre=/n=1", None),  # codespell:ignore
+    ("/kv/jobs/e?expectd=0", {"value": 2}),  # codespell:ignore
     ("/state/e?max_staleness=1", None),
     ("/state/e?maxStalenessMs=1", None),
     ("/state?staleness_s=1", None),
@@ -176,6 +180,7 @@ async def test_a_misspelt_or_inapplicable_parameter_is_refused(leader):
 
 HARMLESS = [
     ("/state?_=1700000000&utm_source=x&access_token=a.b.1&stale=true", None),
+    ("/status?there=1&unexpected=1", None),
     ("/status?token=secret&on_stale=wait&dry_run=true", None),
     (f"/status?token={AHEAD}&max_staleness_s=1", None),
     (f"/kv/jobs/e?token={AHEAD}&max_staleness_s=1", None),
