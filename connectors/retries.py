@@ -149,9 +149,10 @@ class Retries:
             self.clear()
 
     def occasion(self) -> "contextlib.AbstractContextManager[None, bool]":
-        """Like `attempt`, for work that only its next input begins again.
+        """Note how the handling of one input ends, and suppress errors as `attempt` does.
 
-        That input may never come, or not touch the fault. So a failure shows for `STEADY_S`.
+        The input is not tried again. The next one may never come, or not meet the fault. So health
+        shows a failure for `STEADY_S`, instead of until the next success.
         """
         return self._occasion()  # type: ignore[return-value]
 

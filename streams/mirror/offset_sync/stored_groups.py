@@ -223,7 +223,8 @@ class StoredGroups:
             raise NotTranslatableError(f"it may be for an earlier topic named {carried.target}")
         bounds = or_raise(self._bounds[carried.tp])
         if checkpoint.downstream > bounds.high_watermark:
-            raise NotTranslatableError(f"{carried.target} ends before it")
+            end = bounds.high_watermark
+            raise NotTranslatableError(f"{carried.target} already ends at offset {end:,}")
         return max(bounds.start_offset, checkpoint.downstream)
 
 

@@ -267,7 +267,7 @@ class Committer:
         self, partitions: Sequence[Partition], error: LogError, took_s: float
     ) -> None:
         """Set aside the partitions that failed a transaction, or narrow them down."""
-        log.warning("mirror.again", error=str(error))
+        log.warning("mirror.again", text="a transaction failed, and is retried", error=str(error))
         topic, number = getattr(error, "topic", None), getattr(error, "partition", None)
         culprits = [
             partition

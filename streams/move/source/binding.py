@@ -118,7 +118,11 @@ async def _has_move(link: MoveLink, move_id: str) -> bool:
 
 
 async def _has_arrival_note(link: MoveLink, move_id: str) -> bool:
-    """Ask a node of 0.5.0, which has no lookups, by dry runs: no image can go below a file."""
+    """Whether a node of 0.5.0, which answers no `lookup`, has the file that notes a move.
+
+    Such a node refuses the dry run of an image whose path leads through a file. A second dry run,
+    beside that path, shows that it does not refuse all images.
+    """
     note = f".dwcp-arrivals/{move_id}"
     try:
         return await _would_take(link, f"{note}-none/x") and not await _would_take(

@@ -23,7 +23,7 @@ class _Note(Message):
 
 
 class Remnants:
-    """Both calls raise LogError."""
+    """Finds and stores the notes of trimmed topics. Both methods may raise LogError."""
 
     def __init__(self, view: SettingsView) -> None:
         self._view = view

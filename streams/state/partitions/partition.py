@@ -546,7 +546,8 @@ class OwnedPartition:
             if not isinstance(error, LogStoppedError):
                 await self._snapshots.note_trouble(error)
         except LogError as failure:  # the next owner finds the trouble again
-            log.warning("trouble.unwritten", partition=self.number, error=str(failure))
+            text = "the reason why the partition stopped could not be stored"
+            log.warning("trouble.unwritten", partition=self.number, text=text, error=str(failure))
 
 
 async def load_snapshot(state: PartitionState, log_: Log) -> SnapshotLoad:

@@ -18,7 +18,7 @@ from streams.state.writes.requests import Change
 
 
 class Drafter:
-    """It appends no change."""
+    """Prepares the records of an HTTP write. Its caller appends them."""
 
     def __init__(self, context: PartitionContext, producer: StateProducer) -> None:
         self._view = context.view
