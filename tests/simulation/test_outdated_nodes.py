@@ -2,6 +2,7 @@
 
 from schemas.errors import OutdatedSiblingError
 from streams.ownership.assignment import LOG_FAILOVER
+from tests.harness.simulated.switches import launch
 from tests.harness.simulated.topology import federate, simulated
 from transport.messages import REQUIRED
 
@@ -28,6 +29,24 @@ async def test_a_refused_peer_is_waited_for_and_gets_everything_after_its_upgrad
     b.kill()
     await world.start("b")
     await world.converge()
+
+
+@simulated
+async def test_a_refused_peer_that_is_lost_counts_as_silent():
+    world = await federate(["ab"])
+    a, b = world
+    await world.start("a")
+    b.launch().lacking = set(REQUIRED)
+    await world.sleep(60)
+    assert [link["state"] for link in a.node.status()["links_in"]] == ["refused"]
+    assert not a.node.module("links").silences()
+
+    b.kill()
+    await world.sleep(90)
+
+    assert [silence.region for silence in a.node.module("links").silences()] == ["b"]
+    assert "0.6.0 first" not in str(causes(a))
+    assert [link["state"] for link in a.node.status()["links_in"]] == ["down"]
 
 
 async def joined_by_an_outdated_member():
@@ -66,3 +85,20 @@ async def test_it_stays_if_that_member_is_only_waiting_to_expire():
 
     assert node.is_ready
     assert node.mirror.slots
+
+
+@simulated
+async def test_merge_rules_do_not_switch_because_an_outdated_member_has_joined():
+    world = await federate(["ab"])
+    region = world["a"]
+    launch(region, 1)
+    launch(world["b"], 2)
+    await world.sleep(10)
+    willing = launch(region, 2)
+    await region.settled()
+
+    region.launch(group={"session_timeout_s": 60}).lacking = {LOG_FAILOVER}
+    await world.until(lambda: "node.outdated_sibling" in str(world.events), 10, "the warning")
+    await world.sleep(8)
+
+    assert willing.switch.to_json()["in_force"] == 1

@@ -33,6 +33,7 @@ DATA_STREAMS_MAX: Final = 1_024  # one thread each; a session's first is never r
 # Connections that asked which node this is, and are held open while a peer looks for another.
 UNDECIDED_MAX: Final = 128
 UNDECIDED_S: Final = 20.0
+REFUSAL_KEPT_S: Final = 30.0  # a refused node that still runs dials again every 5 s
 
 
 class LinkListener:
@@ -49,6 +50,7 @@ class LinkListener:
         self._by_token: dict[bytes, InboundLink] = {}
         self._past_tokens: deque[bytes] = deque(maxlen=SESSIONS_MAX)
         self._takings: list[InboundLink] = []
+        self._refusal_ends: dict[tuple[str, str], asyncio.TimerHandle] = {}  # as `status`
         self._undecided: AcceptQueue[Wire] = AcceptQueue(UNDECIDED_MAX)
         self._listener = Listener(
             _greet, self._serve, incoming.tls, incoming.settings.silence_ms / 1_000
@@ -73,6 +75,8 @@ class LinkListener:
     async def stop(self) -> None:
         """Stop listening and end all sessions; what is being appended is waited for."""
         await self._listener.stop()
+        for timer in self._refusal_ends.values():
+            timer.cancel()
 
     def unreached(self, region: str) -> Iterator[Unreached]:
         """Yield what no session from a region brings, of the partitions that we hold."""
@@ -141,14 +145,27 @@ class LinkListener:
         """Show in the status that a peer was refused; the number of rows is bounded."""
         if len(self.status) < SESSIONS_MAX:
             status = self.status_of(link)
-            if status.state != "up":  # else the row is that of another node of this name
-                status.state, status.error = "refused", f"{error.reason}: {error}"
-                status.refusal = error.reason_code
+            key = (status.peer, status.node)
+            # A new row is `up` too. One with sessions is that of another node of this name.
+            if status.state == "up" and status.sessions:
+                return
+            status.state, status.error = "refused", f"{error.reason}: {error}"
+            status.refusal = error.reason_code
+            if earlier := self._refusal_ends.get(key):
+                earlier.cancel()
+            loop = asyncio.get_running_loop()
+            self._refusal_ends[key] = loop.call_later(REFUSAL_KEPT_S, _end_refusal, status)
 
     def status_of(self, taking: InboundLink) -> ReceiverStatus:
         """Return where the session writes what becomes of it."""
         key = (taking.session.peer_region, taking.session.peer_node)
         return self.status.setdefault(key, ReceiverStatus(*key))
+
+
+def _end_refusal(status: ReceiverStatus) -> None:
+    """Stop taking a node for alive and outdated: it may be lost, or upgraded under another name."""
+    if status.state == "refused":
+        status.state = "down"
 
 
 async def _greet(wire: Wire) -> Greeting:

@@ -51,8 +51,10 @@ def awaited_nodes(region: str, assignment: Assignment | None) -> Iterator[Awaite
     """Yield the nodes of our region that are not ready."""
     if assignment is None:
         yield Awaited(region, None, "has not formed its consumer group yet")
-    else:
+    elif assignment.unready:
         yield from (Awaited(region, node, _REASONS[rules]) for node, rules in assignment.unready)
+    elif agreed_rules(assignment) < max(MERGE_RULES):  # it is empty beside an outdated member
+        yield Awaited(region, None, f"has a node that {_REASONS[0]}")
 
 
 def awaited_regions(
