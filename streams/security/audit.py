@@ -128,15 +128,6 @@ async def read_acts(log_: Log, from_offset: int | None = None) -> list[Act]:
     return _counted((await log_.read(topics.AUDIT, 0, max(start, from_offset or 0), end)).records)
 
 
-async def find_last_act(log_: Log, fields: Mapping[str, Any]) -> Act | None:
-    """Return the newest act that has these values; raises LogError."""
-    async for acts in _pages(log_, (await log_.end_offsets(topics.AUDIT))[0]):
-        for act in reversed(acts):
-            if fields.items() <= act.items():
-                return act
-    return None
-
-
 async def _pages(log_: Log, end: int) -> AsyncIterator[list[Act]]:
     """Yield the acts before an offset, from the newest page to the oldest; none is empty."""
     start = (await log_.start_offsets(topics.AUDIT))[0]

@@ -95,7 +95,7 @@ class Image(BaseModel):
 
     @property
     def is_copyable(self) -> bool:
-        """Whether it can move as a file, as it must with a node before 0.5.0."""
+        """Whether it is a raw file in `move.folder`."""
         return self.in_folder is not None and self.is_raw
 
 

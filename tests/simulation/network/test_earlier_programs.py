@@ -70,27 +70,12 @@ async def test_a_cut_delays_only_the_first_add():
 
 async def switched_pair():
     """`b` has `fallback.kafka` for `a`."""
-    if not hasattr(topology, "federate"):
-        return await switched_pair_of_the_release()
     federation = await topology.federate(["ab"], 1)
     federation["b"].reads_kafka_of = ("a",)
     for region in federation:
         region.configure(state={"merge_rules": 2})
     await federation.start()
     await federation.sleep(5)
-    return federation
-
-
-async def switched_pair_of_the_release():
-    federation = topology.Federation(["ab"], 1)
-    federation["b"].reads_kafka_of = ("a",)
-    federation.start()
-    await federation.sleep(2)
-    for region in federation.regions.values():
-        region.node.exchange.notes_reviews = True
-        region.node.exchange.agreed_rules = 2
-        await region.node.manager.get(0).switch_rules()
-    await federation.sleep(3)
     return federation
 
 

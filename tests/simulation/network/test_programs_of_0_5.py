@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import json
 import time
-from importlib import import_module
 
 import pytest
 from aiohttp import web
@@ -89,10 +88,7 @@ def test_the_names_of_openapi_resolve():
 
 
 def is_mirror_healthy(node):
-    if hasattr(node, "product"):
-        return node.product.status()["modules"]["mirror"]["health"] == "ok"
-    health = import_module("streams.monitoring.health")  # 0.5.0 simulates no whole node
-    return not health._mirror({"copies": node.mirror.to_json()})[1]
+    return node.product.status()["modules"]["mirror"]["health"] == "ok"
 
 
 @simulated

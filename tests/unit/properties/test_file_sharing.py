@@ -1,4 +1,4 @@
-"""However files and releases are mixed in one group, no partition has two copiers."""
+"""However files are mixed in one group, a selected partition has exactly one copier."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -13,29 +13,14 @@ rules = st.builds(
 selections = st.lists(rules, max_size=2, unique_by=lambda r: r.topic).map(
     lambda r: Selection(r, {})
 )
-processes = st.lists(st.tuples(st.booleans(), selections), min_size=2, max_size=4)
+groups = st.lists(selections, min_size=2, max_size=4)
 
 
-@given(processes, st.sampled_from(TOPICS), st.booleans(), st.integers(0, 30), st.data())
-def test_a_partition_has_one_copier(group, topic, is_stored, number, data):
-    def knows(selection):
-        return is_stored or topic == "dwcp.keys" or selection.rule_for("a", topic) is not None
+@given(groups, st.sampled_from(TOPICS), st.booleans(), st.integers(0, 30))
+def test_a_partition_has_one_copier(group, topic, is_stored, number):
+    workers = [Worker(str(n), Label(n % 2, one.digest), one) for n, one in enumerate(group)]
+    knowing = [n for n, one in enumerate(group) if is_stored or one.rule_for("a", topic)]
 
-    def copies(share):
-        is_old, own = group[share]
-        if is_old:
-            return knows(own) and number % len(group) == share
-        workers = [  # each process may have failed to learn an old one's file
-            Worker(str(n), None, selection if data.draw(st.booleans()) else None)
-            if old
-            else Worker(str(n), Label(n % 2, selection.digest), selection)
-            for n, (old, selection) in enumerate(group)
-        ]
-        owner = find_copiers(workers, "a", topic, is_stored=is_stored).owner(number)
-        return knows(own) and owner == share
+    owner = find_copiers(workers, "a", topic).owner(number)
 
-    count = sum(map(copies, range(len(group))))
-
-    assert count <= 1
-    if not any(is_old for is_old, _ in group):
-        assert count == any(knows(selection) for _, selection in group)
+    assert owner in knowing or not knowing
