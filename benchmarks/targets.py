@@ -23,6 +23,7 @@ import zstandard
 from rich.console import Console
 
 from benchmarks.forecast import narrow_link
+from benchmarks.hde.baselines import NOTE as NO_AUTOMATIC_BASELINES
 from benchmarks.state_rates.fleet import BATCH_CHANGES
 from benchmarks.state_rates.steady import FLEET, steady_fleet
 from benchmarks.wan.backlog import REPEATS, state_beside_backlog
@@ -130,6 +131,7 @@ def main() -> None:
         "reconnect": reconnect,
         "stall": stall,
         "keys": keys,
+        "baselines": baselines,
         "models": lambda: models(options.data),
         "elsewhere": elsewhere,
     }
@@ -375,6 +377,12 @@ def keys() -> Iterator[Target]:
     target = Target("consensus overhead", text, value, most=CONSENSUS_OVERHEAD_MAX)
     by_rate = {int(rate): percent for rate, percent in found.get("by_rate", {}).items()}
     yield target.noting(found).at_rates(by_rate)
+
+
+def baselines() -> Iterator[Target]:
+    """Keep the row of automatic baselines, which programs may look for."""
+    text = "more bytes than without, their transfer included"
+    yield Target("automatic baselines", text, None, most=1, note=NO_AUTOMATIC_BASELINES)
 
 
 def models(data: Path) -> Iterator[Target]:
