@@ -21,13 +21,13 @@ go through their partitions' own writers. So a partition that takes no writes st
 import asyncio
 import contextlib
 import math
-from collections.abc import Coroutine
+from collections.abc import Collection, Coroutine, Mapping
 from typing import Any, Final
 
 import structlog
 
 from connectors.errors import NotSharedError, TransactionAbortedError
-from connectors.log import Append, AtomicWriter, Log, SharedWriter
+from connectors.log import Append, AtomicWriter, Log, SharedWriter, TopicPartition
 from connectors.retries import Retries
 from connectors.transactional_ids import id_beside
 from schemas.errors import DwcpError, LogError, LogUnavailableError
@@ -71,6 +71,10 @@ class SharedTransactions:
         self._named_after: int | None = None
         self._open_at_s = -math.inf
         self._taking_id = asyncio.Lock()
+        self._fencing = asyncio.Lock()  # a coordinator refuses a request while it stores another
+        self._call_count = self._served_count = 0  # of `_fence`
+        self._ongoing: Mapping[str, Collection[TopicPartition]] = {}  # at the last fence, by id
+        self._aborting: asyncio.Task[None] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._closing: set[asyncio.Task[None]] = set()
 
@@ -96,13 +100,12 @@ class SharedTransactions:
         """
         self._spawn(self._end_abandoned(partition))
         loop = asyncio.get_running_loop()
-        began_s, is_aborting = loop.time(), False
+        began_s = loop.time()
         while names := await self._fence(partition):
             if loop.time() >= began_s + EXPIRED_S:
                 raise LogUnavailableError(f"the transaction of {names[0]} is still open")
-            if loop.time() >= began_s + ABANDONED_S and not is_aborting:
-                is_aborting = True
-                self._spawn(self._abort(names))
+            if loop.time() >= began_s + ABANDONED_S and self._aborting not in self._tasks:
+                self._aborting = self._spawn(self._abort(names[0]))
             await asyncio.sleep(POLL_S)
 
     def release(self, partition: int) -> None:
@@ -113,15 +116,15 @@ class SharedTransactions:
     async def close(self) -> None:
         """Give up what is under way; close the owners first."""
         self._drop_writer()
-        self._open_at_s = math.inf
+        await asyncio.gather(*self._closing)  # a failure of its last transaction starts tasks
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, *self._closing, return_exceptions=True)
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.ensure_future(work)
-        self._tasks.add(task)
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        self._tasks.add(task := asyncio.create_task(work))
         task.add_done_callback(self._tasks.discard)
+        return task
 
     def _writer_for(self, owner: AtomicWriter, append: Append) -> SharedWriter | None:
         is_worthwhile = self._pending_count > 1 and append.size_bytes <= SHARED_BYTES_MAX
@@ -135,7 +138,7 @@ class SharedTransactions:
         self, writer: SharedWriter, owner: AtomicWriter, append: Append
     ) -> list[int]:
         try:
-            (offsets,) = await writer.append_for([(owner, append)])
+            return (await writer.append_for([(owner, append)]))[0]
         except NotSharedError:
             raise
         except LogError as error:
@@ -146,7 +149,6 @@ class SharedTransactions:
                 # The abort may not have arrived, if the transaction failed for a lost coordinator.
                 self._spawn(self._end_abandoned(append.partition))
             raise
-        return offsets
 
     def _begin_opening(self, partition: int) -> None:
         if asyncio.get_running_loop().time() >= self._open_at_s:
@@ -174,23 +176,25 @@ class SharedTransactions:
     def _drop_writer(self) -> None:
         writer, self._writer, self._named_after = self._writer, None, None
         if writer is not None:
-            task = asyncio.ensure_future(_close_quietly(writer))
-            self._closing.add(task)
+            self._closing.add(task := asyncio.create_task(_close_quietly(writer)))
             task.add_done_callback(self._closing.discard)
 
     async def _fence(self, partition: int) -> list[str]:
         """Take a new epoch; return the shared ids whose open transactions have the partition."""
-        self._drop_writer()  # the new epoch would abort its next transaction
-        ongoing = await self._log.announce_takeover(self._takeover_id, self._shared_ids)
-        self._drop_writer()
-        return [name for name, tps in ongoing.items() if (self._topic, partition) in tps]
+        self._call_count = number = self._call_count + 1
+        async with self._fencing:
+            if self._served_count < number:  # one epoch serves all who called before it was taken
+                self._drop_writer()  # the new epoch would abort its next transaction
+                number, names = self._call_count, self._shared_ids
+                self._ongoing = await self._log.announce_takeover(self._takeover_id, names)
+                self._served_count = number
+                self._drop_writer()
+        return [name for name, tps in self._ongoing.items() if (self._topic, partition) in tps]
 
-    async def _abort(self, names: list[str]) -> None:
-        """If this fails, the transactions time out."""
-        with contextlib.suppress(DwcpError):
+    async def _abort(self, name: str) -> None:
+        with contextlib.suppress(DwcpError):  # the next poll tries again
             async with self._taking_id:
-                for name in names:
-                    await self._take_id(name)
+                await self._take_id(name)
 
     async def _take_id(self, name: str) -> None:
         await (await self._log.open_shared_writer(name, self._partitions)).close()

@@ -147,7 +147,6 @@ class KafkaLog:
         new_cluster = partial(Cluster, self._client)
         self._markers = LostMarkers(self._cluster, new_cluster, transaction_timeout_ms)
         self._starting = asyncio.Lock()
-        self._announcing = asyncio.Lock()
         self.shared_reader = SharedReader(self._client)
 
     async def __aenter__(self) -> Self:
@@ -234,10 +233,10 @@ class KafkaLog:
         self, takeover_id: str, shared_ids: Sequence[str]
     ) -> Mapping[str, Collection[tuple[str, int]]]:
         """See `Log`."""
+        timeout_ms = self._transaction_timeout_ms  # the coordinator waits so long for its followers
         with mapped(f"take {takeover_id}"):
-            # One at a time, because a coordinator refuses a request while it stores another.
-            async with asyncio.timeout(2 * self._cluster.timeout_s), self._announcing:
-                return await announce_takeover(self._cluster, takeover_id, shared_ids)
+            async with asyncio.timeout(2 * self._cluster.timeout_s):
+                return await announce_takeover(self._cluster, takeover_id, timeout_ms, shared_ids)
 
     async def _open_writer_of(
         self, kind: type[_W], name: str, partitions: Collection[tuple[str, int]]

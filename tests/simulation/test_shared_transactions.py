@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import itertools
+import math
 from collections import Counter
 from random import Random
 from types import SimpleNamespace
@@ -11,14 +12,22 @@ import pytest
 from aiokafka import errors
 
 from connectors.errors import LogDivergedError
+from connectors.kafka.connections import Lane
 from connectors.kafka.producer.writer import SHARING_S
 from connectors.kafka.protocol.fetch import PartitionData
-from connectors.kafka.protocol.requests import Produce
+from connectors.kafka.protocol.group_requests import FindCoordinator
+from connectors.kafka.protocol.requests import InitProducerId, Produce
 from connectors.log import Append, NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from connectors.shared_transactions import RETRY_S, SharedTransactions
 from connectors.transactional_ids import _java_hash
-from schemas.errors import LogError, OutcomeUnknownError, RecordTooLargeError, WriterFencedError
+from schemas.errors import (
+    LogError,
+    LogUnavailableError,
+    OutcomeUnknownError,
+    RecordTooLargeError,
+    WriterFencedError,
+)
 from streams.state.partitions.manager import shared_id_prefix
 from streams.state.partitions.transaction_monitor import TransactionMonitor
 from streams.topics import STATE
@@ -28,6 +37,7 @@ from tests.harness.waiting import pause_s, until
 PARTITIONS = range(4)
 SHARED_PREFIX = shared_id_prefix("a")
 SHARED_ID = "dwcp-a-shared-0-ackdcnlud"
+TAKEOVER_ID = "dwcp-a-shared-takeovers"
 
 
 class Broker(FakeBroker):
@@ -197,7 +207,7 @@ async def test_a_replaced_coordinator_does_not_hide_a_successor(broker, node, st
     """In each case the answer about the takeover id is as old as Kafka allows."""
     broker.replace_coordinator("dwcp-a-2")
     if step != "AddPartitionsToTxn":
-        broker.replace_coordinator(f"{SHARED_PREFIX}takeovers")
+        broker.replace_coordinator(TAKEOVER_ID)
     writing = await hold(broker, step, node.write_all("c"))
     await Node(broker).take(2)
     seen = await broker.decided(2)
@@ -235,6 +245,121 @@ async def test_a_nodes_own_takeover_aborts_nothing(broker, node):
     assert (broker.requests["EndTxn"], node.shared.abort_count) == (1, 0)
 
 
+def slow_down_takeovers(broker, storing_s):
+    """A coordinator waits for its followers only as long as the id's transaction timeout."""
+
+    async def send(address, request, lane):
+        if isinstance(request, InitProducerId) and request.transactional_id == TAKEOVER_ID:
+            assert lane is not Lane.QUICK, "it would hold up the questions of all partitions"
+            await pause_s(min(storing_s, request.timeout_ms / 1_000))
+            if storing_s > request.timeout_ms / 1_000:
+                return SimpleNamespace(error_code=errors.CoordinatorNotAvailableError.errno)
+        return await Broker.send(broker, address, request, lane)
+
+    broker.send = send
+
+
+async def test_partitions_that_move_together_share_their_fence(broker):
+    slow_down_takeovers(broker, 0.05)
+    broker.cluster.create(TopicSpec("wide", 500, 1))
+    shared = SharedTransactions(Node(broker).log, "wide", 500, SHARED_PREFIX)
+    broker.cleanups.push_async_callback(shared.close)
+
+    await asyncio.gather(*map(shared.take_over, range(500)))
+
+    assert broker.requests["InitProducerId"] == 2
+
+
+async def test_a_takeover_does_not_rely_on_a_fence_that_began_before_it(broker):
+    node = Node(broker)
+    first = await hold(broker, "DescribeTransactions", node.shared.take_over(0))
+    second = asyncio.ensure_future(node.shared.take_over(1))
+    await pause_s(0.1)
+    broker.holding = 0
+
+    await asyncio.gather(first, second)
+
+    assert broker.requests["InitProducerId"] == 2
+
+
+async def test_a_takeover_is_as_patient_with_its_coordinator_as_a_writer(broker):
+    slow_down_takeovers(broker, 3)
+
+    await Node(broker).take(2)
+
+
+async def test_a_failed_coordinator_delays_only_the_takeovers_of_its_topic(broker):
+    slow_down_takeovers(broker, math.inf)
+    node = Node(broker)
+    other = SharedTransactions(node.log, STATE, len(PARTITIONS), "dwcp-a-merged-shared-")
+    broker.cleanups.push_async_callback(other.close)
+    blocked = asyncio.gather(*map(node.shared.take_over, (0, 1)), return_exceptions=True)
+
+    await asyncio.wait_for(other.take_over(0), 1)
+
+    assert {*map(type, await blocked)} == {LogUnavailableError}
+    del broker.send
+    await node.take(0)
+
+
+@pytest.mark.parametrize("has_lost_leader", [False, True])
+async def test_successors_abort_a_transaction_without_records_once(broker, node, has_lost_leader):
+    """A dead node's transaction has begun, and the partitions' readers cannot see that."""
+    dead = node.shared._writer.transactional
+    await dead.begin([(STATE, partition) for partition in PARTITIONS], is_patient=True)
+    if has_lost_leader:
+        broker.cluster.leaderless.add((STATE, 0))
+        asyncio.get_running_loop().call_later(3, broker.cluster.leaderless.clear)
+
+    async with asyncio.timeout(4):
+        await asyncio.gather(*map(Node(broker).shared.take_over, PARTITIONS))
+
+    await pause_s(1)
+    assert broker._transactions[SHARED_ID].epoch == dead.epoch + 2  # the abort, and the new owner
+
+
+@pytest.mark.parametrize("denied", [SHARED_PREFIX, TAKEOVER_ID])
+async def test_nothing_is_shared_without_access_to_the_takeover_id(broker, denied):
+    code = CODES["TRANSACTIONAL_ID_AUTHORIZATION_FAILED"]
+
+    async def send(address, request, lane):
+        if isinstance(request, FindCoordinator) and request.key.startswith(denied):
+            return SimpleNamespace(error_code=code)
+        return await Broker.send(broker, address, request, lane)
+
+    broker.send = send
+    node = Node(broker)
+    for partition in PARTITIONS:
+        await node.take(partition)
+    for text in "abcde":
+        await node.write_all(text)
+        await pause_s(0.1)
+
+    assert broker.requests["EndTxn"] == 5 * len(PARTITIONS)
+    assert [broker.committed(p) for p in PARTITIONS] == [[*"abcde"]] * 4
+
+
+async def test_a_cancelled_caller_fails_no_other(broker, node):
+    writes = [asyncio.ensure_future(node.write(partition, "c")) for partition in PARTITIONS]
+    others = await hold(broker, "Produce", asyncio.gather(*writes[1:]))
+    writes[0].cancel()
+    broker.holding = 0
+
+    assert await others == [[4]] * 3
+
+
+async def test_a_transaction_that_fails_while_closing_leaves_no_task(broker, node):
+    broker.held.add("InitProducerId")  # the abort
+    writing = await hold(broker, "DescribeTransactions", node.write_all("c"))
+    for writer in node.writers.values():
+        await writer.close()
+
+    await node.shared.close()
+
+    await writing
+    assert not node.shared._tasks
+
+
 async def test_no_append_waits_long_for_a_commit_that_hangs(broker, node):
     hanging = await hold(broker, "EndTxn", asyncio.gather(node.write(0, "c"), node.write(1, "c")))
 
@@ -246,11 +371,29 @@ async def test_no_append_waits_long_for_a_commit_that_hangs(broker, node):
     assert await hanging == [[4], [4]]
 
 
+async def test_an_append_that_is_prepared_late_does_not_wait_for_a_commit_that_hangs(broker, node):
+    writer = node.shared._writer
+    prepare = writer._part
+
+    async def prepare_slowly(append):
+        await pause_s(0.3)  # as for a question about the size limit
+        return await prepare(append)
+
+    hanging = asyncio.gather(node.write(0, "c"), node.write(1, "c"))
+    hanging = await hold(broker, "EndTxn", hanging)
+    writer._part = prepare_slowly
+
+    await asyncio.wait_for(node.write(2, "c"), 0.4)
+
+    broker.holding = 0
+    await hanging
+
+
 def test_the_shared_ids_have_the_coordinator_of_the_takeover_id():
     """Nodes of all later releases must agree on these names."""
     shared = SharedTransactions(None, STATE, 12, SHARED_PREFIX)
 
-    assert (shared._takeover_id, shared._shared_ids[0]) == ("dwcp-a-shared-takeovers", SHARED_ID)
+    assert (shared._takeover_id, shared._shared_ids[0]) == (TAKEOVER_ID, SHARED_ID)
     assert {*map(_java_hash, shared._shared_ids)} == {_java_hash(shared._takeover_id)}
 
 

@@ -18,7 +18,7 @@ from aiokafka.client import CoordinationType
 
 from connectors.errors import NotSharedError, TransactionAbortedError
 from connectors.kafka.cluster import RETRY_S, Cluster
-from connectors.kafka.connections import FAILURES, Address, gather_or_cancel
+from connectors.kafka.connections import FAILURES, Address, Lane, gather_or_cancel
 from connectors.kafka.errors import is_transient
 from connectors.kafka.producer.open_transactions import describe_transaction, describe_transactions
 from connectors.kafka.producer.outcomes import Description, TransactionState
@@ -34,7 +34,7 @@ from schemas.errors import LogError, NoLeaderError, NotEnoughReplicasError, Outc
 STALLED_S: Final = 0.25  # then no append waits for the transaction that is under way
 OPEN_S_MAX: Final = 2.0  # an open transaction holds up the readers of all its partitions
 ABORT_S: Final = 1.0  # after that, the broker's timeout has to abort it
-_TAKEOVER_TIMEOUT_MS: Final = 1_000  # InitProducerId needs one, although no transaction follows
+_STALLED: Final = "the last shared transaction has not ended yet"
 
 _T = TypeVar("_T")
 
@@ -55,6 +55,8 @@ class KafkaSharedWriter(KafkaWriter):
     async def follow_takeovers(self, takeover_id: str) -> None:
         """Note the epoch of the takeover id; any later one fences this writer."""
         self._takeover_id = takeover_id
+        # This raises if the ACLs deny the id, which would otherwise pass for an unused one.
+        await self.transactional.cluster.coordinator(CoordinationType.TRANSACTION, takeover_id)
         self._takeover_epoch = _epoch_of((await self._describe_beside([])).get(takeover_id))
         self._noted_s = asyncio.get_running_loop().time()
 
@@ -63,8 +65,6 @@ class KafkaSharedWriter(KafkaWriter):
         owners = [cast("KafkaWriter", owner) for owner, _ in appends]
         if self._takeover_id and not all(map(self._has_committed_since_noting, owners)):
             raise NotSharedError("an owner has not committed since the shared writer was opened")
-        if self._is_stalled:
-            raise _stalled()
         try:
             return await self._enqueue([append for _, append in appends], owners)
         except (NotSharedError, OutcomeUnknownError):
@@ -76,6 +76,8 @@ class KafkaSharedWriter(KafkaWriter):
         return owner.transactional.committed_s > self._noted_s
 
     def _check_open(self) -> None:
+        if self._is_stalled:
+            raise NotSharedError(_STALLED)
         if self._failure is not None:  # its outcome may be unknown, but not that of a later append
             raise TransactionAbortedError(str(self._failure))
         super()._check_open()
@@ -101,7 +103,7 @@ class KafkaSharedWriter(KafkaWriter):
 
     def _turn_away_waiting(self) -> None:
         self._is_stalled = True
-        self._fail_waiting(_stalled())
+        self._fail_waiting(NotSharedError(_STALLED))
 
     async def _transact(
         self,
@@ -200,36 +202,27 @@ class KafkaSharedWriter(KafkaWriter):
 
 
 async def announce_takeover(
-    cluster: Cluster, takeover_id: str, shared_ids: Sequence[str]
+    cluster: Cluster, takeover_id: str, timeout_ms: int, shared_ids: Sequence[str]
 ) -> dict[str, frozenset[TopicPartition]]:
     """See `Log`; it tries until it is cancelled."""
     if not (await cluster.capabilities()).has_transaction_list:  # nobody shares on such brokers
         return {}
-    request = InitProducerId(takeover_id, _TAKEOVER_TIMEOUT_MS, -1, -1, {})
+    request = InitProducerId(takeover_id, timeout_ms, -1, -1, {})
     while True:
         try:
             coordinator = await cluster.coordinator(CoordinationType.TRANSACTION, takeover_id)
-            raise_for((await cluster.ask(coordinator, request)).error_code, takeover_id)
-            described = await describe_transactions(
-                cluster, coordinator, [takeover_id, *shared_ids]
-            )
-        except errors.TransactionalIdAuthorizationFailed:  # then the shared ids are denied too
+            raise_for((await cluster.ask(coordinator, request, Lane.ADMIN)).error_code, takeover_id)
+            found = await describe_transactions(cluster, coordinator, [takeover_id, *shared_ids])
+        except errors.TransactionalIdAuthorizationFailed:  # then no shared writer opens
             return {}
         except FAILURES as error:
             if not is_transient(error):
                 raise
             await asyncio.sleep(RETRY_S)
         else:
-            return {
-                name: description.partitions
-                for name, description in described.items()
-                if description.state is TransactionState.ONGOING
-            }
+            ongoing = TransactionState.ONGOING
+            return {name: last.partitions for name, last in found.items() if last.state is ongoing}
 
 
 def _epoch_of(description: Description | None) -> tuple[int, int] | None:
     return description and (description.producer_id, description.epoch)
-
-
-def _stalled() -> NotSharedError:
-    return NotSharedError("the last shared transaction has not ended yet")

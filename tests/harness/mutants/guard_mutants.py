@@ -185,6 +185,12 @@ GUARDS: Final = {
         "if not tps",
     ): GuardTest(_SHARED, "test_a_replaced_coordinator_does_not_hide_a_successor"),
     Mutant(
+        "a successor relies on a fence that began before it took the partition's id",
+        "connectors.shared_transactions:SharedTransactions._fence",
+        "self._served_count = number",
+        "self._served_count = self._call_count",
+    ): GuardTest(_SHARED, "test_a_takeover_does_not_rely_on_a_fence_that_began_before_it"),
+    Mutant(
         "a takeover prefers its own copy to a longer one",
         "streams.service_logs.membership:Survey.best",
         "c.has_content_of(best)",
