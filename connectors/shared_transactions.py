@@ -128,7 +128,7 @@ class SharedTransactions:
 
     def _writer_for(self, owner: AtomicWriter, append: Append) -> SharedWriter | None:
         is_worthwhile = self._pending_count > 1 and append.size_bytes <= SHARED_BYTES_MAX
-        if not is_worthwhile or not owner.can_share(append.topic, append.partition):
+        if not is_worthwhile or self._fencing.locked() or not owner.can_share(*append[:2]):
             return None
         if self._writer is None:
             self._begin_opening(append.partition)
@@ -142,7 +142,7 @@ class SharedTransactions:
         except NotSharedError:
             raise
         except LogError as error:
-            if writer is self._writer:
+            if writer is self._writer and not self._fencing.locked():  # else we have fenced it
                 self._note_failure(error)
             if isinstance(error, TransactionAbortedError):
                 self.abort_count += 1
@@ -184,11 +184,10 @@ class SharedTransactions:
         self._call_count = number = self._call_count + 1
         async with self._fencing:
             if self._served_count < number:  # one epoch serves all who called before it was taken
-                self._drop_writer()  # the new epoch would abort its next transaction
                 number, names = self._call_count, self._shared_ids
                 self._ongoing = await self._log.announce_takeover(self._takeover_id, names)
                 self._served_count = number
-                self._drop_writer()
+                self._drop_writer()  # not earlier: its commit may wait for the same coordinator
         return [name for name, tps in self._ongoing.items() if (self._topic, partition) in tps]
 
     async def _abort(self, name: str) -> None:

@@ -245,6 +245,41 @@ async def test_a_nodes_own_takeover_aborts_nothing(broker, node):
     assert (broker.requests["EndTxn"], node.shared.abort_count) == (1, 0)
 
 
+@pytest.mark.parametrize("step", ["AddPartitionsToTxn", "DescribeTransactions"])
+async def test_a_node_shares_again_at_once_if_its_own_takeover_aborts(broker, node, step):
+    writing = await hold(broker, step, asyncio.gather(node.write(0, "c"), node.write(1, "c")))
+
+    async def send(address, request, lane):
+        response = await Broker.send(broker, address, request, lane)
+        if lane is Lane.ADMIN:  # the new epoch is stored
+            broker.holding = 0
+            await writing
+        return response
+
+    broker.send = send
+    await node.take(2)
+    for text in "def":
+        await node.write_all(text)
+        await pause_s(0.1)
+    broker.requests.clear()
+
+    await node.write_all("g")
+
+    assert (broker.requests["EndTxn"], node.shared.abort_count) == (1, 2)
+
+
+async def test_a_nodes_own_takeover_does_not_give_up_a_commit_whose_coordinator_moves(broker, node):
+    writing = await hold(broker, "EndTxn", asyncio.gather(node.write(0, "c"), node.write(1, "c")))
+    broker.held.add("InitProducerId")
+    taking = asyncio.ensure_future(node.shared.take_over(2))
+    await pause_s(5)
+    broker.holding = 0
+
+    await taking
+
+    assert await writing == [[4], [4]]
+
+
 def slow_down_takeovers(broker, storing_s):
     """A coordinator waits for its followers only as long as the id's transaction timeout."""
 
