@@ -3,6 +3,7 @@
 from streams.ownership.assignment import Member, Owner, decode_assignment, encode_owners
 from streams.ownership.namesakes import describe, distinct_name
 from streams.web.server.forwarding import Forwarder, Neighbours
+from transport.messages import REQUIRED
 from transport.session.events import CertifiedPeer, Identity
 from transport.session.handshake import broken_rule
 
@@ -33,7 +34,7 @@ def test_one_file_on_two_hosts_also_lacks_addresses():
 
 def test_a_certificate_covers_only_its_own_name_with_a_suffix():
     hello = {"cluster_id": "c", "region": "a", "target_region": "b", "partition_count": 1}
-    hello |= {"protocol_min": 1, "protocol_max": 2}
+    hello |= {"protocol_min": 1, "protocol_max": 2, "capabilities": REQUIRED}
 
     def is_admitted(node):
         listener = Identity("c", "b", "b-1", "", 1)
