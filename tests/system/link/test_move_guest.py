@@ -19,6 +19,7 @@ from connectors.embedded.host import free_port
 from streams.move import status
 from streams.move.host import qmp
 from streams.move.host.job_reader import JobReader
+from streams.move.images.sending import SendingMove
 from streams.move.link.session import MoveLink
 from streams.move.link.tunnel import Tunnel
 from streams.move.model import convergence
@@ -59,7 +60,7 @@ pytestmark = pytest.mark.skipif(
 LONG = pytest.mark.long("the tests of this file that lack the mark")
 
 
-# Between today's nodes, and in `make test-soak` also between those of the release.
+# Between today's nodes, and in `make release-check` also between those of the release.
 AS_IN_0_5 = pytest.mark.parametrize(
     "hosts", ["new", pytest.param("both 0.5", marks=LONG)], indirect=True
 )
@@ -107,6 +108,7 @@ def midway(monkeypatch):
 
         monkeypatch.setattr(owner, method, act_and_go_on)
 
+    before(SendingMove, "_send_extent", iter(["first write", "copied"]))  # an image has two
     before(DiskSender, "write", iter(["first write"]))
     before(Route, "settle_disks", iter(["copied"]))
     before(Route, "send_memory", iter(["memory"]))
