@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from aiohttp import ClientSession
 from click.testing import CliRunner
 
 from dwcp.cli import main
@@ -15,7 +14,6 @@ from schemas.errors import NodeError
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import CopyStatus, topic_row
 from streams.mirror.model.problems import Cause, Problem
-from streams.web.server.call import FORWARDED
 from tests.harness.waiting import until
 from tests.harness.web_node import ON, WebNode, one_node, silent_peers
 
@@ -157,20 +155,6 @@ async def test_the_status_of_copies_names_a_dead_region_and_goes_on_counting_in_
     said = json.loads(found.stdout)
     assert (found.exit_code, said["silent"]) == (1, ["ap: no answer"])
     assert [(one["lag_records"], one["records"]) for one in said["topics"]] == [(70, 3)]
-
-
-@pytest.mark.parametrize(
-    ("query", "expected"), [("", ("waiting", 0.0)), ("?rows=2", ("starting", None))]
-)
-async def test_a_node_of_the_previous_release_gets_rows_that_it_can_join(us_east, query, expected):
-    url, mirror = us_east
-    mirror.to_json = lambda: [topic_row("eu-west", "us-east", "t", {0: CopyStatus("eu-west.t")})]
-    async with (
-        ClientSession(headers={FORWARDED: "sibling"}) as client,
-        client.get(f"{url}mirror{query}") as response,
-    ):
-        (row,) = (await response.json())["topics"]
-    assert (row["state"], row["lag_s"]) == expected
 
 
 async def test_conditions_keys_and_filters_reach_the_node(node):

@@ -15,7 +15,7 @@ POST /mirror/failover?dry_run=true:
   is_brief: true
   changes_nothing: true
 POST /mirror/failover:
-  before: [group: g$n]
+  before: [group: g$n, wait_s: 1]  # the first sync of its offsets is no effect of a request
   body: {group: g$n}
   parameters: {dry_run: true}
   fields: {to: east, force: true, from: west}
