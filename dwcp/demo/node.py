@@ -136,6 +136,7 @@ class NodeProcess:
         async with aiohttp.ClientSession() as session:
             while asyncio.get_running_loop().time() < deadline:
                 if process.exit_code is not None:
+                    await process.wait()  # closes the socket to its guard
                     lost_port = self._has_logged(b"choose a free port", log_start)
                     error_class = NodePortInUseError if lost_port else NodeError
                     raise error_class(f"the node {self.name} ended:\n{self.last_words()}")
