@@ -11,6 +11,7 @@ EXPECTED = [
     # Contract tests of behaviour that only real Kafka has; their Kafka variants run.
     "a log in memory returns all that is new",
     "(is|are) Kafka's$",
+    "this kind of installation keeps no wheel",  # the kind `wheel` runs that test
     # What `.ci/install-tools` cannot provide.
     "this kernel is older than",
     "neither `docker compose` nor `docker-compose`",
