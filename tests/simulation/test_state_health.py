@@ -59,6 +59,19 @@ async def test_a_transaction_that_stays_open_degrades_health_until_it_ends():
     assert monitor.with_hidden({"a": 0}) == {"a": 0}
 
 
+@simulated
+async def test_a_refusal_blames_no_transaction_that_only_one_check_has_seen():
+    federation, cluster, monitor = await monitored()
+    cluster.open_transactions[PARTITION] = end_of(cluster)
+    while not monitor.to_json():
+        await federation.write("a", 4)
+        await federation.sleep(0.1)
+
+    assert monitor.cause(1) == ""
+    await federation.sleep(3)
+    assert "an open transaction has held back" in monitor.cause(1)
+
+
 @pytest.mark.long_except("9-False", "30-True")
 @pytest.mark.parametrize(("open_s", "is_degraded"), [(3, False), (9, False), (30, True)])
 @simulated

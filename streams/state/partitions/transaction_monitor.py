@@ -61,9 +61,10 @@ class TransactionMonitor:
         return {**lag, self._region: lag.get(self._region, 0) + hidden} if hidden else {**lag}
 
     def cause(self, partition: int) -> str:
-        """Describe the open transaction in a partition; empty if none is known."""
+        """Describe the transaction that holds a partition back; empty if none is known to."""
         watch = self._watches.get(partition)
-        return watch.cause() if watch else ""
+        # Under load, any single check finds one of our own transactions open.
+        return watch.cause() if watch and watch.age_s else ""
 
     def _current(self) -> dict[int, PartitionWatch]:
         now_s = asyncio.get_running_loop().time()
