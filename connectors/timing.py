@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import time
-from typing import Final
+from typing import Final, TypeVar
 
 from schemas.errors import LogError, WriterFencedError
 
@@ -12,6 +12,8 @@ ROUND_ERRORS: Final = (LogError, WriterFencedError)
 
 The next round cannot fence back: `Membership` allows no new writer until the group agrees.
 """
+
+_T = TypeVar("_T")
 
 
 def now_s() -> float:
@@ -29,6 +31,16 @@ async def wait_for_event(event: asyncio.Event, seconds: float) -> None:
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(seconds):
             await event.wait()
+
+
+async def shielded(work: asyncio.Future[_T]) -> _T:
+    """Return the result of work that goes on if the caller is cancelled.
+
+    Since Python 3.14, `asyncio.shield` logs a later error even if somebody else handles it.
+    """
+    if not work.done():
+        await asyncio.wait([work])
+    return work.result()
 
 
 class Wakeup(asyncio.Event):

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Generic, TypeVar
 
 from connectors.kafka.connections import shared_task
+from connectors.timing import shielded
 
 _T = TypeVar("_T")
 
@@ -33,7 +34,7 @@ class Coalescer(Generic[_T]):
         task = self._next
         self._caller_counts[task] += 1
         try:
-            return await asyncio.shield(task)
+            return await shielded(task)
         finally:
             self._caller_counts[task] -= 1
             if not self._caller_counts[task]:

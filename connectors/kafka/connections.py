@@ -23,6 +23,7 @@ from connectors.kafka.broker_connection import Connection, Silence, open_connect
 from connectors.kafka.identification import ForeignClusterError, check_cluster
 from connectors.kafka.protocol.capabilities import Capabilities
 from connectors.kafka.transfers import LOOK_S, OVERDUE_S
+from connectors.timing import shielded
 from schemas.addresses import join_address
 
 IDLE_MS: Final = 180_000  # less than load balancers allow before they drop a connection silently
@@ -137,7 +138,7 @@ class Connections:
         if self.is_connected(address, lane):
             return self._open[key]
         self.replace(address, lane)
-        return await asyncio.shield(self._opening[key])
+        return await shielded(self._opening[key])
 
     async def open(self, address: Address, on_close: Callable[..., None]) -> Connection:
         """Return a new connection that reports silence, and that the caller has to close."""

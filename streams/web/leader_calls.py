@@ -19,6 +19,7 @@ from urllib.parse import urlencode
 import aiohttp
 
 from connectors.kafka.connections import shared_task
+from connectors.timing import shielded
 from connectors.urls import named_path
 from schemas.changes import dump_text
 from schemas.consensus_errors import AnswerLostError, LeaderError
@@ -115,7 +116,7 @@ class LeaderCalls:
         index = len(batch.rows)
         batch.rows.append(row)
         batch.size_bytes += row_bytes
-        replies = await asyncio.shield(batch.sending)
+        replies = await shielded(batch.sending)
         return None if replies is None else _content(*replies[index])
 
     async def _send_batch(self, group: str, url: str, path: str, batch: _Batch) -> Any:

@@ -43,7 +43,9 @@ class SharedQuestion(Generic[_T]):
         question = self._question()
         self._caller_counts[question] += 1
         try:
-            return await asyncio.shield(question)
+            if not question.done():  # `shield` would log an error that the others handle
+                await asyncio.wait([question])
+            return question.result()
         finally:
             self._caller_counts[question] -= 1
             if not self._caller_counts[question]:

@@ -40,6 +40,7 @@ from connectors.log import (
 from connectors.retries import Retries
 from connectors.stalls import PROGRESS, stall_timeout
 from connectors.throughput import RecentRate, Throughput
+from connectors.timing import shielded
 from schemas.errors import (
     LogError,
     LogUnavailableError,
@@ -303,7 +304,7 @@ class KafkaWriter:
         task = shared_task(transaction)
         self._copying.add(task)
         task.add_done_callback(self._copying.discard)
-        return await asyncio.shield(task)
+        return await shielded(task)
 
     def _queues(self, parts: Sequence[_Part]) -> dict[TopicPartition, BatchQueue]:
         """Give each partition an equal share if the path is too slow for a batch of each."""

@@ -17,7 +17,7 @@ import structlog
 from connectors.errors import NoTransactionsError, UndecidedTransactionError
 from connectors.log import Append, AtomicWriter, Log, NewRecord, TopicPartition, Written
 from connectors.retries import Retries
-from connectors.timing import now_s
+from connectors.timing import now_s, shielded
 from schemas.errors import LogError, LogUnavailableError, WriterFencedError
 from streams import topics
 from streams.mirror.model.origin import Origin
@@ -254,7 +254,7 @@ class PositionStore:
         task = asyncio.ensure_future(transaction)
         task.add_done_callback(lambda _: task.cancelled() or task.exception())
         self.transactions |= dict.fromkeys(slots, task)
-        return await asyncio.shield(task)
+        return await shielded(task)
 
     async def _open_writer(self, writer: str) -> AtomicWriter:
         await self._membership.require()

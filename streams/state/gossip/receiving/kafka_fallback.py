@@ -17,6 +17,7 @@ from connectors.errors import LogDivergedError
 from connectors.log import Log, RecordRange
 from connectors.regions import check_owner, region_of
 from connectors.retries import Retries
+from connectors.timing import shielded
 from schemas.errors import DwcpError, WriterFencedError
 from streams import topics
 from streams.links.status import FallbackStatus
@@ -179,7 +180,7 @@ class KafkaFallback:
         owned = self._partitions.get(part.partition)
         appending = asyncio.ensure_future(owned.append_replica(self.peer, part))
         try:
-            return await asyncio.shield(appending)
+            return await shielded(appending)
         except asyncio.CancelledError:
             await asyncio.gather(appending, return_exceptions=True)
             raise

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from connectors.errors import LogDivergedError
 from connectors.log import EpochOffset
-from connectors.timing import wall_ms
+from connectors.timing import shielded, wall_ms
 from schemas.changes import DRIFT_MS_MAX, StateChange
 from schemas.clocks import stamp_wall_ms
 from schemas.errors import ClockTooFarError, NotYetError
@@ -203,7 +203,7 @@ class TablePartition:
             records = [*state_records(changes)]
             store = self.owned.store_note(self._note_name, note.encode(), records)
             committing = asyncio.ensure_future(store)
-            await asyncio.shield(committing)
+            await shielded(committing)
             self._stored, self._stored_s = note, time.monotonic()
             self._committed_end = self.owned.written_end
 
