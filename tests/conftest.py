@@ -35,7 +35,9 @@ patch.object(providers, "_get_local_constants", lambda: providers._local_constan
 
 def pytest_configure(config) -> None:
     """Keep parallel workers' ports apart, and let `make test-kafka` choose Kafka's version."""
-    config.addinivalue_line("markers", "long(covered_by): run by `make release-check`, not in CI")
+    config.addinivalue_line(
+        "markers", "long(covered_by=None): run by `make release-check`, not in CI"
+    )
     if worker := os.environ.get("PYTEST_XDIST_WORKER"):
         # A port looks free until its server has started, and again during a restart. The ranges
         # lie below the one that child processes choose from.

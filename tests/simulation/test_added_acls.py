@@ -46,7 +46,7 @@ async def opposite_file(regions):
         yield
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 @either_route
 async def test_they_are_reported_without_a_mirror_back_until_forgotten(locked, is_direct):
     async with syncing(locked, is_direct=is_direct, same_name=True):
@@ -65,6 +65,7 @@ async def test_they_are_reported_without_a_mirror_back_until_forgotten(locked, i
     assert await vanished(locked.target, locked.source) == acls(*APPLICATIONS)
 
 
+@pytest.mark.long
 async def test_a_lost_fence_fails_readiness_and_the_drill(linked):
     await cut_over(linked)
     await pause_s(40)
@@ -79,6 +80,7 @@ async def test_a_lost_fence_fails_readiness_and_the_drill(linked):
     assert not await vanished(linked.source, linked.target)
 
 
+@pytest.mark.long
 async def test_the_opposite_file_reports_them_after_the_first_has_stopped(locked):
     async with syncing(locked, is_direct=True, same_name=True):
         await cut_over(locked, is_direct=True)
@@ -88,6 +90,7 @@ async def test_the_opposite_file_reports_them_after_the_first_has_stopped(locked
         assert await vanished(locked.source) == acls(*APPLICATIONS, FENCE)
 
 
+@pytest.mark.long
 async def test_a_fence_that_the_opposite_file_lifts_is_not_missed(locked):
     async with syncing(locked, is_direct=True, same_name=True):
         await cut_over(locked, is_direct=True)
@@ -97,7 +100,7 @@ async def test_a_fence_that_the_opposite_file_lifts_is_not_missed(locked):
             assert not await vanished(locked.source, locked.target)
 
 
-@pytest.mark.long_except("linked")
+@pytest.mark.long
 @either_route
 async def test_an_abort_ends_the_report_of_its_fence(locked, is_direct):
     locked.east.groups_with_members.add("billing")
@@ -109,6 +112,7 @@ async def test_an_abort_ends_the_report_of_its_fence(locked, is_direct):
         assert not await vanished(locked.target)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_deleted", [False, True])
 async def test_a_fence_is_not_missed_where_nobody_could_write(linked, is_deleted):
     await cut_over(linked, reverse=False)
@@ -187,7 +191,7 @@ async def test_under_iam_rights_are_unknown_and_nothing_is_fenced(locked, is_dir
     assert "so nothing is fenced" in str(result["notes"])
 
 
-@pytest.mark.long_except("False-linked", "True-direct")
+@pytest.mark.long_except("True-direct")
 @either_route
 @pytest.mark.parametrize("is_literal", [False, True])
 async def test_a_followed_deny_that_locks_out_a_reader_is_named(locked, is_direct, is_literal):

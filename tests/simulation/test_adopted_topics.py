@@ -137,6 +137,7 @@ async def from_a_recreated_source(regions):
     await resume(regions, "earliest")
 
 
+@pytest.mark.long_except("beside_a_source_with_gaps", "with_an_open_transaction")
 @pytest.mark.parametrize(
     "hand_over",
     [
@@ -171,6 +172,7 @@ async def test_a_shorter_retention_waits_for_the_command_that_status_names(regio
     assert held_back(row_in(regions.target)) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kept", "changed"),
     [
@@ -210,6 +212,7 @@ async def test_it_loses_no_override_that_protects_records_but_follows_the_rest(r
     assert "compression.type" not in own(regions.west)
 
 
+@pytest.mark.long
 async def test_it_follows_again_once_those_records_are_gone(regions):
     regions.east.set_settings("t", ONE_DAY)
     await by_resuming(regions)
@@ -269,7 +272,7 @@ async def test_round_trips_do_not_turn_it_into_a_plain_copy(mirrors):
     assert held_back(row_in(mirrors.target))
 
 
-@pytest.mark.long_except("False-True", "True-False")
+@pytest.mark.long
 @pytest.mark.parametrize("transactions", [True, False])
 @pytest.mark.parametrize("is_prepared", [False, True])
 async def test_a_plain_copy_follows_its_source(regions, transactions, is_prepared):

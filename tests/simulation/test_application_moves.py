@@ -104,7 +104,7 @@ async def lose_east(regions, route):
     await pause_s(5)
 
 
-@pytest.mark.long_except("east-direct", "west-two nodes")
+@pytest.mark.long_except("east-direct")
 @any_route
 @pytest.mark.parametrize("region", ["east", "west"])
 async def test_offsets_that_move_count_as_a_consumer(regions, route, region):
@@ -118,7 +118,7 @@ async def test_offsets_that_move_count_as_a_consumer(regions, route, region):
         assert (await move(regions))["exact"]
 
 
-@pytest.mark.long_except("link")
+@pytest.mark.long
 @any_route
 async def test_members_that_have_left_are_not_waited_for(regions, route):
     async with standby(regions, route):
@@ -131,6 +131,7 @@ async def test_members_that_have_left_are_not_waited_for(regions, route):
         assert now_s() - began_s < QUIET_S / 2  # virtual
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("region", ["east", "west"])
 async def test_a_transaction_that_has_ended_is_not_a_member_that_has_left(regions, region):
     cluster = getattr(regions, region)
@@ -141,6 +142,7 @@ async def test_a_transaction_that_has_ended_is_not_a_member_that_has_left(region
         assert (await rows(regions))["app"]["moving_in"] == [region]
 
 
+@pytest.mark.long
 async def test_a_process_that_has_just_started_watches_first(regions):
     async with standby(regions), assigned_reader(regions.east, SOURCE):
         await regions.restart()
@@ -179,7 +181,7 @@ async def test_a_move_waits_for_every_internal_topic(regions, route):
         assert (await move(regions))["exact"]
 
 
-@pytest.mark.long_except("rule0-*-link", "rule1-*-direct")
+@pytest.mark.long
 @any_route
 @pytest.mark.parametrize(
     ("rule", "text"),
@@ -223,6 +225,7 @@ async def test_a_topic_belongs_to_the_longest_id_that_may_be_an_application(regi
         assert (await move(regions))["exact"]
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("is_promoted", [False, True])
 async def test_a_failback_needs_the_state_that_was_written_meanwhile(regions, is_promoted):
     create(regions, CHANGELOG)
@@ -242,7 +245,7 @@ async def test_a_failback_needs_the_state_that_was_written_meanwhile(regions, is
             assert regions.read(regions.east, (CHANGELOG, 1)) == "one two"
 
 
-@pytest.mark.long_except("False-", "True-y z")
+@pytest.mark.long_except("False-")
 @pytest.mark.parametrize("unread", ["", "y z"])
 @pytest.mark.parametrize("is_passed_over", [False, True])
 async def test_a_purged_repartition_topic_moves_exactly(
@@ -294,7 +297,7 @@ async def test_a_silent_home_has_an_age_and_its_changelogs_are_named(regions):
         assert CHANGELOG in report["problems"][1]
 
 
-@pytest.mark.long_except("prefix-link", "same-two nodes", "promoted-link")
+@pytest.mark.long_except("prefix-link")
 @pytest.mark.parametrize("route", ["link", "two nodes"])
 @pytest.mark.parametrize("naming", ["prefix", "same", "promoted"])
 async def test_after_a_restart_the_target_shows_the_offsets_that_it_has(regions, route, naming):
@@ -322,6 +325,7 @@ async def test_after_a_restart_the_target_shows_the_offsets_that_it_has(regions,
         assert CHANGELOG in report["problems"][1]
 
 
+@pytest.mark.long
 async def test_a_directly_read_source_may_be_gone_at_the_start(regions, monkeypatch):
     async with standby(regions, "direct"):
         pass
@@ -357,6 +361,7 @@ async def test_a_forced_failover_commits_the_checkpoints(regions, route):
         assert regions.west.group_metadata["app", COPY] == "text"
 
 
+@pytest.mark.long_except("truncated-ends before it", "denied-east.checkpoints.internal")
 @pytest.mark.parametrize(
     ("fault", "text"),
     [("recreated", "is not used"), ("truncated", "ends before it"), ("denied", CHECKPOINTS)],
@@ -376,7 +381,7 @@ async def test_checkpoints_that_cannot_be_trusted_are_not_committed(regions, fau
         assert COPY not in regions.west.group_offsets.get("app", {})
 
 
-@pytest.mark.long_except("False-direct", "True-link")
+@pytest.mark.long
 @any_route
 @pytest.mark.parametrize("has_members", [False, True])
 async def test_a_group_that_has_read_everything_has_no_lag_here(regions, route, has_members):
@@ -399,6 +404,7 @@ async def test_a_group_that_has_read_everything_has_no_lag_here(regions, route, 
         assert await lag() == 1
 
 
+@pytest.mark.long
 async def test_no_lag_is_left_after_a_failback_to_a_transactional_topic(regions):
     async with standby(regions, rules=[{"topic": "t"}]):
         regions.produce(regions.east, "d -")
@@ -416,6 +422,7 @@ async def test_no_lag_is_left_after_a_failback_to_a_transactional_topic(regions)
         assert regions.read(regions.west, COPY, regions.west.group_offsets["app"][COPY]) == "f"
 
 
+@pytest.mark.long
 async def test_metadata_reaches_an_offset_that_has_passed_a_marker(regions):
     async with standby(regions, rules=[{"topic": "t"}]):
         regions.east.group_offsets["app"][SOURCE] = 3
@@ -441,6 +448,7 @@ async def test_an_older_home_that_was_written_last_is_repaired(regions, is_runni
     assert regions.west.offsets("dwcp.settings") == ends
 
 
+@pytest.mark.long
 async def test_a_position_before_a_reversal_translates_after_a_purge(regions):
     tp = (REPARTITION, 1)
     create(regions, REPARTITION)

@@ -194,6 +194,7 @@ async def test_a_cluster_without_transactions_is_served_and_other_rules_name_the
     assert regions.read(regions.west, ("east.other", 0)) == "x"
 
 
+@pytest.mark.long
 async def test_no_command_opens_a_transactional_writer(regions):
     audit.avoid_transactions(regions.target.log)
     regions.target.log.open_writer = None
@@ -209,6 +210,7 @@ async def test_no_command_opens_a_transactional_writer(regions):
     assert [len(regions.west.records(topics.MIRROR, n)) for n in range(3)] == [e for _, e in slots]
 
 
+@pytest.mark.long
 async def test_records_of_another_producer_are_not_taken_for_copies(regions):
     await crashed(regions, "c d e", "c")
     regions.produce(regions.west, "x")
@@ -227,6 +229,7 @@ async def test_a_route_without_queries_repeats_from_the_position(regions):
         assert verdict(regions.target) == ("up", "ForeignRecords")
 
 
+@pytest.mark.long
 async def test_a_source_that_is_read_directly_is_searched(regions):
     await crashed(regions, "c d", "c")
     async with regions.reading("east"):
@@ -243,6 +246,7 @@ async def test_a_search_that_keeps_failing_ends_in_repeats(regions):
     assert regions.read(regions.west) == "a b c c d"
 
 
+@pytest.mark.long
 async def test_a_search_passes_no_overrun(regions):
     await crashed(regions, "c d e", "e")
     regions.east.truncate(*SOURCE, 5)
@@ -251,6 +255,7 @@ async def test_a_search_passes_no_overrun(regions):
     assert row_in(regions.target)["cause"] == "RetentionOverrun"
 
 
+@pytest.mark.long
 async def test_a_mirror_partition_that_loses_found_records_stops(regions):
     await crashed(regions, "c d", "c", "d")
     assert await restarted(regions) == "a b c d"
@@ -260,6 +265,7 @@ async def test_a_mirror_partition_that_loses_found_records_stops(regions):
     assert row_in(regions.target)["cause"] == "TargetTruncated"
 
 
+@pytest.mark.long
 async def test_a_late_position_of_a_predecessor_repeats_nothing(regions):
     await mirrored(regions, "a", transactions=False)
     late = [r for r in regions.west.records(topics.MIRROR) if is_position_key(r.key)][-1]
@@ -294,6 +300,7 @@ async def test_verify_counts_repeats_and_still_finds_a_loss(regions):
     assert not (await verify(regions))["ok"]
 
 
+@pytest.mark.long
 async def test_verify_compares_what_retention_has_left(regions):
     await mirrored(regions, "a b", transactions=False)
     regions.produce(regions.east, "c d")
@@ -327,6 +334,7 @@ async def test_a_group_does_not_pass_a_record_as_if_it_were_a_marker(regions):
     assert not (await translated(regions, 3, back=True))["exact"]
 
 
+@pytest.mark.long
 async def test_a_topic_moves_there_and_back_without_a_marker(regions):
     await mirrored(regions, transactions=False)
     (note,) = (await promote(regions))["notes"]
@@ -338,11 +346,13 @@ async def test_a_topic_moves_there_and_back_without_a_marker(regions):
     assert row_in(regions.source)["transactions"] is False
 
 
+@pytest.mark.long
 async def test_a_topic_of_plain_text_gets_no_note_about_schema_histories(regions):
     await mirrored(regions, "a")
     assert (await promote(regions))["notes"] == []
 
 
+@pytest.mark.long
 async def test_a_copy_changes_its_mode_in_both_directions(regions):
     async def change(words, **fields):
         rule = OUTWARD | {"same_name": True} | fields
@@ -367,6 +377,7 @@ async def test_a_copy_changes_its_mode_in_both_directions(regions):
     assert (await verify(regions))["ok"]
 
 
+@pytest.mark.long
 async def test_transactions_continue_after_what_a_crash_has_left(regions):
     await crashed(regions, "c d", "c")
     node = regions.start("west")

@@ -141,6 +141,7 @@ def test_a_damaged_dump_is_refused_by_line(typed):
         list(read_jsonl([json.dumps({"entity": "vm", "document": {}, "typed_fields": typed})]))
 
 
+@pytest.mark.long_except("wide", "deep", "large-counter")
 @pytest.mark.parametrize("name", GROWN)
 async def test_an_entity_that_no_single_change_could_write_is_restored(name):
     source = await Dumped.holding("eu", *GROWN[name]())

@@ -88,7 +88,14 @@ DAMAGE = {
 }
 
 
-@pytest.mark.long_except("linked-swapped values", "direct-lost keys", "translated-none", "older*")
+@pytest.mark.long_except(
+    "older-none",
+    "older-lost keys",
+    "older-swapped values",
+    "older translated-none",
+    "older translated-lost keys",
+    "older translated-swapped values",
+)
 @pytest.mark.parametrize("damage", DAMAGE)
 async def test_a_failback_and_verify_compare_whole_tables(loss, damage):
     await begin(loss, zip(map(windowed, range(3)), (ONE_GIB, EIGHT_GIB, ONE_GIB), strict=True))
@@ -104,7 +111,7 @@ async def test_a_failback_and_verify_compare_whole_tables(loss, damage):
     assert (result["ok"], result["table_keys"]) == (is_equal, 6 * is_equal)
 
 
-@pytest.mark.long_except("linked-5", "direct-0", "translated-5", "older*")
+@pytest.mark.long_except("older-0", "older-5", "older translated-0", "older translated-5")
 @pytest.mark.parametrize("lost", [0, 5])
 async def test_a_group_does_not_skip_records_of_other_keys(loss, lost):
     await begin(loss, [(windowed(number), b"%d" % number) for number in range(10)])
@@ -116,6 +123,7 @@ async def test_a_group_does_not_skip_records_of_other_keys(loss, lost):
     assert ("5 records would be skipped" in json.dumps(report)) == bool(lost)
 
 
+@pytest.mark.long_except("False-older translated", "True-older translated")
 @pytest.mark.parametrize("loss", ["translated", "older translated"], indirect=True)
 @pytest.mark.parametrize("is_registry_down", [False, True])
 async def test_a_group_returns_to_the_region_that_does_not_translate(
@@ -135,6 +143,7 @@ async def test_a_group_returns_to_the_region_that_does_not_translate(
         await pause_s(10)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_older", [False, True])
 @pytest.mark.parametrize(("copied", "state"), [([0, 1, 2, 3], "up"), ([0, 3], "stopped")])
 async def test_a_takeover_stops_at_keys_that_are_missing(regions, is_older, copied, state):

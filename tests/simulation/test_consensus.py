@@ -5,6 +5,7 @@ import pytest
 from tests.harness.simulated.consensus import OPERATIONS, RULES, run_schedule
 
 
+@pytest.mark.long
 def test_no_schedule_violates_linearizability_and_all_is_answered() -> None:
     reports = [run_schedule(seed) for seed in range(30)]
     violated = {report.seed: report.violations for report in reports if report.violations}

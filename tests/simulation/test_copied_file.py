@@ -74,9 +74,7 @@ async def is_refused(copy):
     return link["state"] == "refused" and "region_log" in link["error"]
 
 
-@pytest.mark.long_except(
-    "state-west-0", "stateless west-staging", "stateless east-west-0", "older copy-*"
-)
+@pytest.mark.long_except("older copy-west-0", "older copy-staging")
 @pytest.mark.parametrize("name", ["west-0", "staging"])
 @pytest.mark.parametrize("layout", ["state", "stateless west", "stateless east", "older copy"])
 async def test_it_is_refused_and_changes_nothing(monkeypatch, layout, name):
@@ -95,7 +93,7 @@ async def test_it_is_refused_and_changes_nothing(monkeypatch, layout, name):
         assert await is_refused(copy)
 
 
-@pytest.mark.long_except("stateless")
+@pytest.mark.long
 @pytest.mark.parametrize("west_settings", [{}, STATELESS], ids=["state", "stateless"])
 async def test_it_gets_no_turn_while_both_regions_restart(west_settings):
     async with new_world() as world:
@@ -117,7 +115,7 @@ async def test_it_gets_no_turn_while_both_regions_restart(west_settings):
         assert [row["state"] for row in (await east.node.read("/mirror"))["topics"]] == ["up"]
 
 
-@pytest.mark.long_except("west-0-", "staging-east", "west-0-west")
+@pytest.mark.long_except("west-0-west")
 @pytest.mark.parametrize("stateless", ["", "east", "west"])
 @pytest.mark.parametrize("name", ["west-0", "staging"])
 async def test_it_gives_way_if_it_came_before_the_region(stateless, name):
@@ -136,6 +134,7 @@ async def test_it_gives_way_if_it_came_before_the_region(stateless, name):
         assert await is_refused(copy)
 
 
+@pytest.mark.long
 async def test_a_region_that_is_not_dialled_keeps_its_session():
     async with new_world() as world:
         east, west = world
@@ -150,7 +149,7 @@ async def test_a_region_that_is_not_dialled_keeps_its_session():
         assert await is_refused(copy)
 
 
-@pytest.mark.long_except("state")
+@pytest.mark.long
 @pytest.mark.parametrize("west_settings", [{}, STATELESS], ids=["state", "stateless"])
 async def test_a_copy_among_the_listed_addresses_gets_no_session(west_settings):
     async with new_world() as world:
@@ -173,7 +172,7 @@ async def test_a_copy_of_another_protocol_leaves_the_status_alone(monkeypatch):
         assert what_east_knows(world) == before
 
 
-@pytest.mark.long_except("state")
+@pytest.mark.long
 @pytest.mark.parametrize("former_settings", [{}, STATELESS], ids=["state", "stateless"])
 async def test_a_region_may_be_rebuilt_without_state(former_settings):
     async with new_world() as world:
@@ -187,6 +186,7 @@ async def test_a_region_may_be_rebuilt_without_state(former_settings):
         await world.until(lambda: links(east)[0][1] == "up", 8, "link from the new cluster")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_older", [False, True])
 async def test_a_restarted_node_replaces_its_dead_session(monkeypatch, is_older):
     async with new_world() as world:

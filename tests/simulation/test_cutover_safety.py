@@ -42,7 +42,7 @@ async def damage(regions, cause):
     await pause_s(40)
 
 
-@pytest.mark.long_except("TargetTrimmed-linked", "ForeignRecords-direct")
+@pytest.mark.long_except("ForeignRecords-direct")
 @either_route
 @pytest.mark.parametrize("cause", DAMAGES)
 async def test_a_warning_that_fails_the_drill_stops_it_before_the_fence(locked, is_direct, cause):
@@ -61,6 +61,7 @@ async def test_a_warning_that_fails_the_drill_stops_it_before_the_fence(locked, 
     assert not [text for text in (*result["notes"], *result["warnings"]) if "; delete" in text]
 
 
+@pytest.mark.long
 async def test_accepting_covers_a_repeated_command_but_no_later_warning(linked):
     await damage(linked, "PartitionCountDiffers")
     linked.east.groups_with_members.add("billing")
@@ -77,9 +78,7 @@ async def test_accepting_covers_a_repeated_command_but_no_later_warning(linked):
     assert "TargetTrimmed" in result["waiting"][0]
 
 
-@pytest.mark.long_except(
-    "4-linked", "5-direct", "6-linked", "7-direct", "8-linked", "9-direct", "10-linked", "11-direct"
-)
+@pytest.mark.long
 @either_route
 @pytest.mark.parametrize("requests", range(4, 12))  # from its first step until the promotion
 async def test_an_abort_wins_before_any_request(locked, is_direct, requests):
@@ -103,7 +102,7 @@ async def test_an_abort_wins_before_any_request(locked, is_direct, requests):
     assert not locked.west.values("t", offset=locked.west.group_offsets["billing"][SOURCE])
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 @either_route
 async def test_a_promotion_by_hand_does_not_skip_the_groups(locked, is_direct):
     locked.east.groups_with_members.add("billing")
@@ -120,6 +119,7 @@ async def test_a_promotion_by_hand_does_not_skip_the_groups(locked, is_direct):
     assert not locked.west.values("t", offset=locked.west.group_offsets["billing"][SOURCE])
 
 
+@pytest.mark.long
 async def test_it_is_not_reversed_until_the_mirror_back_runs(linked):
     async def refuse_claims(call):
         if call.name == "writer.claim" and call.arguments[:2] in unwritable:
@@ -139,6 +139,7 @@ async def test_it_is_not_reversed_until_the_mirror_back_runs(linked):
     assert linked.east.values("t") == "a b c"
 
 
+@pytest.mark.long
 async def test_acls_and_settings_still_follow_after_a_round_trip(locked):
     options = {"same_name": True, "follow_acls": True, "follow_settings": True}
     async with syncing(locked, is_direct=False, **options):
@@ -153,6 +154,7 @@ async def test_acls_and_settings_still_follow_after_a_round_trip(locked):
     assert locked.west.describe("t").settings["segment.ms"] == "7200000"
 
 
+@pytest.mark.long
 async def test_new_groups_are_synced_again_after_a_failover_and_a_cutover_home(linked):
     await enforce(linked.west, *APPLICATIONS)
     forced = {"from": "east", "force": True}
@@ -169,6 +171,7 @@ async def test_new_groups_are_synced_again_after_a_failover_and_a_cutover_home(l
     assert linked.west.values("t", offset=linked.west.group_offsets["new"][SOURCE]) == "b"
 
 
+@pytest.mark.long
 async def test_a_pattern_without_groups_comes_home_only_with_the_last_topic(linked):
     await add(linked, "u")
     await linked.source.stored_homes.save(Home("reports-*", "east", 1, before="west"))
@@ -223,6 +226,7 @@ async def test_the_node_lets_an_abort_win_if_the_command_is_killed(
     assert locked.target.homes.region_of("billing") == locked.target.rules.source_of("t") == "east"
 
 
+@pytest.mark.long
 async def test_a_step_that_another_node_stores_after_an_abort_does_not_undo_it(linked):
     linked.east.groups_with_members.add("billing")
     await cut_over(linked, 3)
@@ -250,6 +254,7 @@ async def test_an_abort_that_was_only_announced_lets_no_other_overtake_a_promoti
     assert journal.cutovers("east")["t"].step is Step.GRANT
 
 
+@pytest.mark.long
 async def test_an_abort_that_is_withdrawn_leaves_another_in_force(linked):
     linked.east.groups_with_members.add("billing")
     await cut_over(linked, 3)

@@ -36,7 +36,7 @@ async def two_way(regions):
     await pause_s(15)
 
 
-@pytest.mark.long_except("{}-linked", "*same_name*-direct", "*transactions*-linked")
+@pytest.mark.long_except("{'same_name': True}-direct")
 @either_route
 @pytest.mark.parametrize("options", [{}, {"same_name": True}, {"transactions": False}], ids=str)
 async def test_idle_and_empty_topics_pass(regions, is_direct, options):
@@ -47,6 +47,7 @@ async def test_idle_and_empty_topics_pass(regions, is_direct, options):
         assert counts(await drill(regions)) == (0, 0, 0, [])
 
 
+@pytest.mark.long_except("")
 @pytest.mark.parametrize("words", ["", "c d"])
 async def test_reversed_topics_pass(linked, words):
     await add(linked, "empty", 2)
@@ -56,6 +57,7 @@ async def test_reversed_topics_pass(linked, words):
     assert counts(await drill(linked, back=True)) == (0, 0, 0, [])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("copied", "repeats"), [("a b c", 0), ("a b b c", 1), ("a b c d", 0)])
 async def test_a_topic_that_mirrormaker_began_passes(regions, copied, repeats):
     left_by_mirrormaker(regions, "a b c d", copied, 3)
@@ -66,6 +68,7 @@ async def test_a_topic_that_mirrormaker_began_passes(regions, copied, repeats):
         assert repeated <= repeats
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("same_name", [False, True])
 async def test_our_own_heartbeats_are_no_loss(regions, same_name):
     def config(source):
@@ -78,6 +81,7 @@ async def test_our_own_heartbeats_are_no_loss(regions, same_name):
     assert not same_name or (await cut_over(regions, topic="*"))["ok"]
 
 
+@pytest.mark.long
 async def test_first_records_that_arrive_meanwhile_are_no_repeats(regions):
     async with syncing(regions, is_direct=False):
         await add(regions, "empty")
@@ -89,7 +93,7 @@ async def test_first_records_that_arrive_meanwhile_are_no_repeats(regions):
         assert counts(await running) == (0, 0, 0, [])
 
 
-@pytest.mark.long_except("False-west", "True-east")
+@pytest.mark.long
 @pytest.mark.parametrize("side", ["east", "west"])
 @pytest.mark.parametrize("during", [False, True])
 async def test_compaction_is_no_skip(regions, side, during):
@@ -110,6 +114,7 @@ async def test_a_group_that_reads_both_directions_passes(regions):
         assert counts(await drill(regions)) == (0, 0, 0, [])
 
 
+@pytest.mark.long
 async def test_such_a_group_needs_rights_on_the_original(locked):
     await enforce(locked.east, *APPLICATIONS, "billing READ topic west.w")
     await enforce(locked.west, "billing READ topic east.t", "billing READ group billing")
@@ -143,6 +148,7 @@ async def test_without_a_position_the_loss_is_unknown(regions):
     assert (await drill(regions))["lost"] is None
 
 
+@pytest.mark.long
 @either_route
 async def test_records_that_no_acl_explains_leave_the_permissions_unknown(locked, is_direct):
     """As under RBAC, where role bindings give access."""

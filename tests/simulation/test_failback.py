@@ -59,7 +59,7 @@ async def test_the_tables_end_equal_and_no_older_value_wins(loss, choice, table)
     assert f"append {report.stranded.appended} records" in audited["new"]
 
 
-@pytest.mark.long_except("replay-direct", "skip-linked")
+@pytest.mark.long
 @either_route
 @either_choice
 async def test_groups_read_what_the_plan_says_and_not_the_outage(loss, choice):
@@ -118,7 +118,7 @@ async def test_without_a_choice_it_saves_the_records_and_changes_nothing(loss, t
     assert loss.regions.west.records("t")[-1][1:] == (1234, *odd[:3])
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 @either_route
 async def test_without_stranded_records_it_asks_for_nothing(loss):
     await loss.begin("a b", billing=1)
@@ -127,7 +127,7 @@ async def test_without_stranded_records_it_asks_for_nothing(loss):
     assert loss.read("east", "billing") == "b c"
 
 
-@pytest.mark.long_except("replay-*-direct")
+@pytest.mark.long
 @either_route
 @pytest.mark.parametrize(("choice", "unread"), [("replay", "x=lost"), ("skip", "x=old")])
 async def test_a_rule_without_transactions_comes_back_as_it_was(loss, choice, unread):
@@ -142,7 +142,7 @@ async def test_a_rule_without_transactions_comes_back_as_it_was(loss, choice, un
     assert (await loss.verdict(), loss.regions.target.rules.all()) == ("ready", rules)
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 @either_route
 async def test_it_refills_a_region_that_has_lost_records_or_a_topic(loss):
     def damage():
@@ -161,6 +161,7 @@ async def test_it_refills_a_region_that_has_lost_records_or_a_topic(loss):
     assert (loss.regions.east.values("u"), await loss.verdict()) == ("kept", "ready")
 
 
+@pytest.mark.long
 async def test_it_appends_nothing_before_the_consumers_have_stopped(loss):
     await loss.begin("x=old", COMPACTED, billing=1)
     await loss.lose("x=lost y=lost")
@@ -175,6 +176,7 @@ async def test_it_appends_nothing_before_the_consumers_have_stopped(loss):
     assert loss.table("east") == loss.table("west") == "x=late y=lost"
 
 
+@pytest.mark.long_except("skip-w= x=old y=old")
 @pytest.mark.parametrize(
     ("choice", "appended"), [("replay", "x=1 y=1 x=2 w=1"), ("skip", "w= x=old y=old")]
 )
@@ -213,7 +215,7 @@ async def test_a_write_that_passes_the_fence_is_not_overwritten(loss, monkeypatc
     assert loss.table("east") == loss.table("west") == "x=newest"
 
 
-@pytest.mark.long_except("replay-*-linked", "skip-*-direct")
+@pytest.mark.long_except("skip-u-y= x=old v=-direct")
 @either_route
 @pytest.mark.parametrize(
     ("choice", "unknown", "appended"), [("replay", "uy", "x=lost v="), ("skip", "u", "y= x=old v=")]
@@ -388,6 +390,7 @@ async def test_it_stops_if_fewer_records_are_replayed_than_its_plan_said(loss, m
     assert not command.report.promoted
 
 
+@pytest.mark.long_except("tombstone")
 @pytest.mark.parametrize("fault", ["end", "middle", "tombstone"])
 async def test_records_that_vanish_during_the_appends_are_not_passed_over(loss, monkeypatch, fault):
     faults = {

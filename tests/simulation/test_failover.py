@@ -96,7 +96,7 @@ def refusal(report):
     return problem
 
 
-@pytest.mark.long_except("ab-cd-cd", "xxxxx-xx")
+@pytest.mark.long
 @pytest.mark.parametrize(("letters", "expected"), [("ab-cd", "cd"), ("xxxxx", "xx"), ("ab-", "")])
 async def test_a_move_through_three_regions_is_exact_and_keeps_metadata(mirrors, letters, expected):
     mirrors.add_region("north")
@@ -108,6 +108,7 @@ async def test_a_move_through_three_regions_is_exact_and_keeps_metadata(mirrors,
         assert [*mirrors.kafka[region].group_metadata.values()] == ["checkpoint"]
 
 
+@pytest.mark.long
 async def test_the_map_of_a_deleted_copy_is_not_applied_to_its_successor(mirrors):
     await begin(mirrors, "abcde", 5)
     mirrors.east.truncate("orders", 0, 4)
@@ -121,6 +122,7 @@ async def test_the_map_of_a_deleted_copy_is_not_applied_to_its_successor(mirrors
     assert unread(mirrors.west) == "fg"
 
 
+@pytest.mark.long
 async def test_the_map_of_a_deleted_source_is_not_applied_to_its_successor(mirrors):
     await begin(mirrors, "abc", 1)
     recreate(mirrors.east)
@@ -147,7 +149,7 @@ async def test_no_failback_to_a_source_that_is_another_log_now(mirrors, fault):
     assert unread(mirrors.east) == "defg"
 
 
-@pytest.mark.long_except("c-True", "-c-False", "cdef*-False")
+@pytest.mark.long
 @pytest.mark.parametrize("same_name", [True, False])
 @pytest.mark.parametrize("later", ["c", "-c", "cdefghijklmnopqrst"])
 async def test_a_synced_offset_does_not_pass_another_producer(
@@ -167,6 +169,7 @@ async def test_a_synced_offset_does_not_pass_another_producer(
     assert "1 records would be skipped" in refusal(await move(mirrors.source))
 
 
+@pytest.mark.long_except("ab-d")
 @pytest.mark.parametrize(("head", "expected"), [("ab", "d"), ("abX", "Xcd"), ("XY", "XYcd")])
 async def test_records_from_before_mirroring_are_passed_only_if_the_source_has_them(
     mirrors, head, expected
@@ -182,6 +185,7 @@ async def test_records_from_before_mirroring_are_passed_only_if_the_source_has_t
     assert unread(mirrors.west) == expected
 
 
+@pytest.mark.long
 async def test_a_group_far_behind_in_a_transactional_topic_moves_exactly(mirrors, monkeypatch):
     monkeypatch.setattr(offsets, "SPANS_MAX", 8)
     await begin(mirrors, "-".join("abcdefghijklmnopqrstuvwxyz"), 14)
@@ -193,6 +197,7 @@ async def test_a_group_far_behind_in_a_transactional_topic_moves_exactly(mirrors
     assert unread(mirrors.east) == expected
 
 
+@pytest.mark.long
 async def test_unread_records_that_the_copy_has_lost_prevent_a_move(mirrors):
     await begin(mirrors, "abcde", 1)
     mirrors.west.truncate(COPY, 0, 3)
@@ -201,6 +206,7 @@ async def test_unread_records_that_the_copy_has_lost_prevent_a_move(mirrors):
     )
 
 
+@pytest.mark.long
 async def test_a_reset_at_home_is_followed_but_a_commit_by_others_is_kept(mirrors):
     await begin(mirrors, "abcde", 4)
     await commit(mirrors, 1)
@@ -213,6 +219,7 @@ async def test_a_reset_at_home_is_followed_but_a_commit_by_others_is_kept(mirror
     ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("home", "other"), [("east", "west"), ("west", "east")])
 async def test_an_offset_beyond_the_end_prevents_a_move(mirrors, home, other):
     await begin(mirrors, "abc", 3)
@@ -224,6 +231,7 @@ async def test_an_offset_beyond_the_end_prevents_a_move(mirrors, home, other):
     )
 
 
+@pytest.mark.long
 async def test_a_commit_past_a_transaction_marker_is_no_skip(mirrors):
     await begin(mirrors, "ab", 2)
     await write(mirrors, "-c")
@@ -232,6 +240,7 @@ async def test_a_commit_past_a_transaction_marker_is_no_skip(mirrors):
     assert unread(mirrors.west) == "c"
 
 
+@pytest.mark.long
 async def test_many_groups_move_at_once_on_a_slow_kafka(mirrors, monkeypatch):
     await begin(mirrors, "abc", 1)
     names, commits = [f"g{number}" for number in range(40)], MemoryGroups.commits
@@ -262,6 +271,7 @@ async def test_a_compacted_batch_that_was_joined_with_the_next_translates_exactl
     assert unread(mirrors.west) == "cd"
 
 
+@pytest.mark.long
 async def test_a_backlog_beyond_the_check_is_not_called_exact(mirrors, monkeypatch):
     monkeypatch.setattr(move_check, "RECORDS_AHEAD", 2)
     await begin(mirrors, "a-b-c-d-e-f-g", 1)
@@ -270,6 +280,7 @@ async def test_a_backlog_beyond_the_check_is_not_called_exact(mirrors, monkeypat
     assert "not compared" in report["warnings"][0]
 
 
+@pytest.mark.long
 async def test_a_silent_home_is_unknown_and_an_idle_rule_has_a_row(mirrors):
     await begin(mirrors, "abc", 2)
     await mirrors.target.stored_homes.save(Home("bill.*", "east", 1))
@@ -286,6 +297,7 @@ async def test_a_silent_home_is_unknown_and_an_idle_rule_has_a_row(mirrors):
     assert "east does not answer" in refusal(await move(mirrors.target))
 
 
+@pytest.mark.long
 async def test_a_group_may_be_removed_during_its_sync(mirrors, monkeypatch):
     await begin(mirrors, "abc", 1)
     node, commits = mirrors.target, MemoryGroups.commits

@@ -20,7 +20,7 @@ def report_of(seed: int) -> Report:
     return run_schedule(seed)
 
 
-@pytest.mark.long_except(*map(str, QUICK_SEEDS))
+@pytest.mark.long_except("4", "6", "12")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_promise_is_broken_and_all_regions_become_equal(seed: int) -> None:
     report = report_of(seed)
@@ -31,6 +31,7 @@ def test_no_promise_is_broken_and_all_regions_become_equal(seed: int) -> None:
     assert report.records
 
 
+@pytest.mark.long
 def test_a_seed_decides_everything() -> None:
     first, second = run_schedule(7), run_schedule(7)
 

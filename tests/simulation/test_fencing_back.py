@@ -56,6 +56,7 @@ async def trickle(regions, numbers):
         await pause_s(0.5)
 
 
+@pytest.mark.long
 async def test_an_expelled_node_leaves_the_work_to_its_successor(regions):
     await regions.mirror("first")
     expelled = regions.target
@@ -77,6 +78,7 @@ async def test_an_expelled_node_leaves_the_work_to_its_successor(regions):
     assert f"confirms that it is still a member: {reason}" in str(regions.row())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("by", ["claim", "transactional id"])
 async def test_a_member_resumes_within_two_seconds(regions, monkeypatch, by):
     confirmation = create_autospec(Member.doubt_membership, side_effect=Member.doubt_membership)

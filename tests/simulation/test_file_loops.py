@@ -85,6 +85,7 @@ async def test_one_equal_id_is_no_loop(processes, equal):
     assert b.values("orders") == "x"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [2, 3])
 async def test_prefixes_end_after_one_round_whatever_the_aliases(processes, size):
     ring = [Cluster("t"), *(Cluster() for _ in range(size - 1))]
@@ -106,6 +107,7 @@ async def test_without_marks_prefixes_end_by_their_names(processes):
     assert "loop" in (await processes.rows(mirror))["s1.s0.t"]["reason"]
 
 
+@pytest.mark.long_except("2-hidden")
 @pytest.mark.parametrize("marks", ["read", "read after a race", "hidden"])
 @pytest.mark.parametrize("size", [2, 3])
 async def test_a_ring_of_empty_topics_with_one_name_is_opened(processes, request, size, marks):
@@ -129,6 +131,7 @@ async def test_a_ring_of_empty_topics_with_one_name_is_opened(processes, request
     assert stopped["cause"] == ("UnknownPosition" if marks == "hidden" else "Refused")
 
 
+@pytest.mark.long
 async def test_a_chain_of_files_carries_the_first_one_s_mirror_topics(processes):
     a, b, c = Cluster("t"), Cluster(), Cluster()
     a.write("t", "x")
@@ -151,6 +154,7 @@ async def test_a_selected_topic_is_copied_or_named_whatever_it_is_called(process
     ]
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("is_lowest", [False, True])
 async def test_a_ring_that_one_flow_cannot_see_is_opened_by_the_other(
     processes, monkeypatch, is_lowest

@@ -157,6 +157,7 @@ async def test_nothing_changes_that_cannot_be_audited(processes):
     assert await processes.states(mirror) == {"orders": "up"}
 
 
+@pytest.mark.long
 async def test_a_refused_change_is_audited_once(pair):
     await pair.mirror("a", follow_settings=True)
     pair.west.refused_settings.add("segment.ms")
@@ -210,6 +211,7 @@ async def test_two_rules_never_fill_one_topic(pair, rules):
     assert "is the mirror topic of t from east" in pair.row("u")["reason"]
 
 
+@pytest.mark.long
 async def test_two_sources_never_fill_one_topic(processes):
     a, c, b = Cluster("orders"), Cluster("orders"), Cluster()
     mirrors = [processes.start(a, b, IDENTITY), processes.start(c, b, IDENTITY, ("C", "B"))]

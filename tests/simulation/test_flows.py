@@ -16,6 +16,7 @@ def report_of(seed: int) -> FlowReport:
     return run_flow(seed)
 
 
+@pytest.mark.long_except("0", "1", "3", "4", "5", "6", "8", "11", "12", "13", "15", "16", "19")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_what_is_read_is_what_was_sent_and_a_refusal_is_mended(seed: int) -> None:
     report = report_of(seed)

@@ -31,6 +31,7 @@ def instances(kind):
     return [each for each in gc.get_objects() if type(each) is kind]
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("_without_collector")
 async def test_an_ended_link_session_keeps_no_zstd_window(monkeypatch):
     def write_and_note(writer, content):

@@ -30,18 +30,20 @@ def expire(region, topic):
         region.cluster.truncate(topic, partition, end)
 
 
-@pytest.mark.long_except("0-3", "2-5")
+@pytest.mark.long
 @pytest.mark.parametrize(("seed", "region_count"), list(enumerate([3, 4, 5, 7])))
 async def test_a_random_connected_graph_converges_with_links_cut_for_good(seed, region_count):
     await random_schedule(seed, region_count)
 
 
+@pytest.mark.long
 async def test_the_simulation_fails_without_forwarding(monkeypatch):
     monkeypatch.setattr(Forwarder, "subscribe", lambda *_: None)
     with pytest.raises(AssertionError, match="no convergence"):
         await random_schedule(0, 3)
 
 
+@pytest.mark.long
 @simulated
 async def test_a_ring_routes_around_a_cut_and_returns_to_the_link():
     ring = await converged(RING)
@@ -56,7 +58,7 @@ async def test_a_ring_routes_around_a_cut_and_returns_to_the_link():
     assert ring["b"].origin("a")["route"] == "link"
 
 
-@pytest.mark.long_except("edges1")
+@pytest.mark.long
 @pytest.mark.parametrize("edges", [RING, list(itertools.combinations("abcd", 2))])
 @simulated
 async def test_each_change_crosses_into_a_region_once(edges, monkeypatch):
@@ -72,6 +74,7 @@ async def test_each_change_crosses_into_a_region_once(edges, monkeypatch):
     assert len(keys) == 3 * len(federation.written)
 
 
+@pytest.mark.long
 @simulated
 async def test_nodes_with_different_partitions_or_none_all_have_sessions():
     line = await federate(LINE[:2], partition_count=3)
@@ -85,6 +88,7 @@ async def test_nodes_with_different_partitions_or_none_all_have_sessions():
         assert sorted(node.exchange.linked) == ["a", "a", "c"]
 
 
+@pytest.mark.long
 @simulated
 async def test_a_subscriber_resumes_deep_in_the_neighbour_s_topic_after_the_origin_died():
     line = await converged(LINE[:2])
@@ -100,6 +104,7 @@ async def test_a_subscriber_resumes_deep_in_the_neighbour_s_topic_after_the_orig
     assert sum(b"/a-" in (r.key or b"") for r in line["c"].records(topics.REPLICA)) == 1_404
 
 
+@pytest.mark.long
 @simulated
 async def test_transaction_markers_are_not_mistaken_for_missing_records(monkeypatch):
     monkeypatch.setattr(StateTaker, "on_unit", lambda *_: None)  # a transfer would hide the fault
@@ -113,6 +118,7 @@ async def test_transaction_markers_are_not_mistaken_for_missing_records(monkeypa
     assert any("dwcp-origin-gap" in dict(r.headers) for r in line["d"].records(topics.REPLICA))
 
 
+@pytest.mark.long
 @simulated
 async def test_forwarding_resumes_after_a_unit_was_refused(monkeypatch):
     line = await converged(LINE[:2])
@@ -130,6 +136,7 @@ async def test_forwarding_resumes_after_a_unit_was_refused(monkeypatch):
     assert [sender.status.rewinds for sender in line["b"].node.senders] == [0, 1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_origin_gone", [False, True])
 @simulated
 async def test_late_joiners_get_entities_whose_records_have_expired(is_origin_gone):
@@ -148,6 +155,7 @@ async def test_late_joiners_get_entities_whose_records_have_expired(is_origin_go
     await line.converge()
 
 
+@pytest.mark.long
 @simulated
 async def test_an_origin_that_is_known_but_not_received_names_the_remedy():
     line = await federate(LINE[:2])
@@ -164,6 +172,7 @@ async def test_an_origin_that_is_known_but_not_received_names_the_remedy():
         await line["a"].node.remote.offsets("c", 0)
 
 
+@pytest.mark.long
 @simulated
 async def test_a_node_restarted_without_links_still_waits_for_every_origin():
     line = await converged(LINE)
@@ -241,6 +250,7 @@ async def test_both_ends_of_a_slow_state_transfer_name_it(monkeypatch):
     assert reasons("a") == reasons("b") == [""]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("command", "members"), [("leave", "abcd"), ("evict", "abc")])
 @simulated
 async def test_a_dead_region_counts_until_its_neighbours_remove_it(command, members):
@@ -256,6 +266,7 @@ async def test_a_dead_region_counts_until_its_neighbours_remove_it(command, memb
     assert (manager.view.regions, manager.view.members) == (set("abc"), set(members))
 
 
+@pytest.mark.long
 @simulated
 async def test_a_region_that_we_evicted_does_not_come_in_through_a_neighbour():
     line = await converged(LINE[:2])
@@ -268,6 +279,7 @@ async def test_a_region_that_we_evicted_does_not_come_in_through_a_neighbour():
     assert later.isdisjoint(line["c"].entities())
 
 
+@pytest.mark.long
 @simulated
 async def test_nothing_waits_for_a_region_that_keeps_its_state_and_it_still_forwards():
     line = await federate(LINE)
@@ -286,6 +298,7 @@ async def test_nothing_waits_for_a_region_that_keeps_its_state_and_it_still_forw
         )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("allowed", "holders"), [("", "a"), ("b", "ab"), ("bc", "abc")])
 @simulated
 async def test_the_origin_s_residency_holds_on_hops_that_have_no_rule(allowed, holders):
@@ -317,6 +330,7 @@ async def test_restricted_changes_take_a_route_that_may_hold_them_or_status_says
     assert ring["c"].origin("a")["path"] == list("adc")
 
 
+@pytest.mark.long
 @simulated
 async def test_a_far_region_learns_which_log_its_offsets_refer_to():
     line = await converged([*LINE, "de"])
@@ -347,6 +361,7 @@ async def test_an_unreadable_state_topic_ends_no_session(monkeypatch):
     assert [sender.status.sessions for sender in line["b"].node.senders] == [1, 1]
 
 
+@pytest.mark.long
 @simulated
 async def test_an_untrusted_neighbour_cannot_rewrite_a_peer_s_entry():
     line = await federate(LINE[:2])

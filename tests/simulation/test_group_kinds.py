@@ -35,6 +35,7 @@ async def in_status(regions, node=None):
     return {row["group"]: row["state"] for row in status["groups_not_synced"]}
 
 
+@pytest.mark.long_except("linked")
 @either_route
 async def test_groups_with_nothing_to_sync_are_named_and_harmless(regions, is_direct):
     regions.east.create(TopicSpec("u", 1))
@@ -66,6 +67,7 @@ async def test_groups_with_nothing_to_sync_are_named_and_harmless(regions, is_di
         assert regions.west.group_offsets == {"billing": {COPY: 1}}
 
 
+@pytest.mark.long_except("direct")
 @either_route
 async def test_our_own_group_is_explained_only_when_it_is_named(regions, is_direct):
     regions.east.groups_with_members.add("dwcp-east")
@@ -75,6 +77,7 @@ async def test_our_own_group_is_explained_only_when_it_is_named(regions, is_dire
         assert "DWCP's own" in report["problems"][0]
 
 
+@pytest.mark.long
 @either_route
 async def test_a_pattern_still_matches_after_its_last_group_has_failed_over(regions, is_direct):
     async with syncing(regions, is_direct=is_direct):
@@ -84,6 +87,7 @@ async def test_a_pattern_still_matches_after_its_last_group_has_failed_over(regi
         assert [*await rows(regions)] == ["billing"]
 
 
+@pytest.mark.long_except("direct")
 @either_route
 async def test_a_share_group_on_a_mirrored_topic_is_at_risk(regions, is_direct):
     regions.east.share_topics["queue"] = ("t",)
@@ -97,6 +101,7 @@ async def test_a_share_group_on_a_mirrored_topic_is_at_risk(regions, is_direct):
         assert "share group" in report["problems"][0]
 
 
+@pytest.mark.long
 @either_route
 async def test_a_named_group_that_kafka_hides_is_not_taken_for_missing(
     regions, is_direct, monkeypatch
@@ -146,6 +151,7 @@ async def test_a_group_that_reads_only_our_own_topics_copy_is_named(regions):
         assert await in_status(regions, regions.source) == {"reader": "left out"}
 
 
+@pytest.mark.long
 async def test_a_move_names_the_plain_pattern_and_the_acls_to_grant(regions):
     options = {"groups": "^billing --regex", "same_name": True, "follow_acls": True}
     async with syncing(regions, is_direct=True, **options):
@@ -185,6 +191,7 @@ async def process(regions, source):
     return mirror
 
 
+@pytest.mark.long_except("/mirror/groups/remove-fields1")
 @pytest.mark.parametrize(
     ("path", "fields"),
     [
@@ -216,6 +223,7 @@ async def test_commands_for_one_source_leave_the_other_file_alone(regions, path,
     assert len(await regions.west.stored_homes()) == 2
 
 
+@pytest.mark.long
 async def test_bytes_and_latency_are_measured_for_each_topic(regions, monkeypatch):
     monkeypatch.setattr("streams.mirror.target.committer.wall_ms", lambda: 10_000)
     regions.produce(regions.east, "a b", time_ms=7_000)

@@ -16,11 +16,13 @@ from tests.harness.simulated.moving_group import (
 from tests.harness.waiting import pause_s
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("has_gaps", [True, False])
 async def test_a_group_that_changes_region_reads_each_record_once(mirrors, monkeypatch, has_gaps):
     await assert_each_record_is_read_once(mirrors, monkeypatch, 0, has_gaps=has_gaps)
 
 
+@pytest.mark.long
 async def test_a_move_waits_for_offsets_in_an_open_transaction(mirrors):
     nodes, east = start_both(mirrors, random.Random(0)), mirrors.east
     east.append("orders", 0, NewRecord(None, b"0"))

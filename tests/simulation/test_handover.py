@@ -92,6 +92,7 @@ def logged(east, event):
     return [entry for _, _, entry in east.world.events if entry["event"] == event]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("east", "slot"), [(1, 0), (2, 1)], indirect=["east"])
 async def test_a_restart_does_not_wait_for_a_load(east, slot):
     async with counting(east.slots[1 - slot], 2):
@@ -126,6 +127,7 @@ async def test_a_successor_compares_only_what_has_changed_since_its_load(east, m
     assert published(east) == await listed(staying)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("loss", ["recreated", "cut", "truncated"])
 async def test_a_successor_notices_records_that_are_lost_after_its_load(east, loss):
     staying, leaving = east.nodes
@@ -160,6 +162,7 @@ async def test_a_snapshot_that_was_written_meanwhile_is_loaded_instead(east):
     assert logged(east, "preload.outdated")
 
 
+@pytest.mark.long
 async def test_the_owner_dies_while_its_successor_loads(east):
     staying, leaving = east.nodes
     async with counting(staying, 8):
@@ -192,6 +195,7 @@ async def test_a_failed_load_does_not_keep_the_owner(east, monkeypatch):
         await asyncio.wait_for(east.slots[1].stop(), 5)
 
 
+@pytest.mark.long
 async def test_a_load_that_outlasts_the_stop_is_still_used(east, monkeypatch):
     monkeypatch.setattr(handover, "LEAVE_S", LOAD_S - 1)
     async with counting(east.node, LOAD_S - 1):

@@ -101,6 +101,7 @@ async def known_fleet(names=("east", "west"), edges=None, west=None, **settings)
         yield fleet
 
 
+@pytest.mark.long
 async def test_deltas_outlive_cuts_under_traffic_but_no_restart():
     async with known_fleet() as fleet:
         for source, target, seconds, is_one_way in (
@@ -138,6 +139,7 @@ async def test_changes_do_not_wait_for_the_search_of_the_cache(monkeypatch):
         assert await fleet.change_bytes() < DELTA_BYTES_MAX
 
 
+@pytest.mark.long
 async def test_rebalances_leaves_and_joins_keep_deltas_and_the_sessions_of_others():
     def sessions_with_south():
         both_ways = links(fleet.east.node, "in") + links(fleet.east.node, "out")
@@ -183,6 +185,7 @@ async def test_deleted_entities_leave_both_caches_and_a_long_cut_frees_them(monk
         await until_cached([])
 
 
+@pytest.mark.long
 async def test_a_forwarder_resumes_nothing_that_the_origin_now_withholds():
     names, edges = ("east", "hub", "west"), [("east", "hub"), ("hub", "west")]
     async with known_fleet(names, edges, gossip={"enabled": True}) as fleet:

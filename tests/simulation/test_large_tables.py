@@ -61,7 +61,7 @@ async def until_promoted(loss):
     return command.report, running
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 @pytest.mark.parametrize("loss", ["linked", "direct"], indirect=True)
 async def test_a_right_failback_ends_ready(loss):
     """Release 0.4.0 passes this too."""
@@ -72,6 +72,7 @@ async def test_a_right_failback_ends_ready(loss):
     assert (await cut_over(loss.regions))["ok"]
 
 
+@pytest.mark.long
 async def test_applications_and_other_standbys_do_not_wait(loss):
     began_s = now_s()
     report, running = await until_promoted(loss)
@@ -88,6 +89,7 @@ async def test_applications_and_other_standbys_do_not_wait(loss):
     assert (await verify(loss.regions))["table_keys"] == KEYS + 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_damaged", [False, True])
 async def test_compaction_after_the_promotion_neither_makes_nor_hides_a_difference(
     loss, is_damaged
@@ -114,6 +116,7 @@ async def test_a_repeated_command_compares_after_a_restart(loss):
     assert await loss.verdict() == "ready"
 
 
+@pytest.mark.long
 async def test_an_error_that_passes_is_waited_out(loss):
     _, running = await until_promoted(loss)
     loss.is_failing = True
@@ -163,6 +166,7 @@ async def test_a_table_that_always_fails_late_is_given_up(loss, monkeypatch):
     assert await loss.verdict() == "at risk"
 
 
+@pytest.mark.long_except("60-30-faster than they are read")
 @pytest.mark.parametrize(
     ("retention_s", "age_s", "result"),
     [(3_600, 3_570, "equal"), (3_600, 0, "different"), (60, 30, "faster than they are read")],

@@ -41,6 +41,7 @@ async def aged(*arguments, **options):
     return world
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("rules", "merge_rules"),
     [
@@ -76,6 +77,7 @@ async def test_what_the_first_giver_lacks_is_awaited_across_a_restart(wire):
     await world.agree(wire)
 
 
+@pytest.mark.long
 @simulated
 async def test_a_log_that_has_not_expired_fills_the_rest_and_counts_nothing_twice(wire):
     world = await enter(Aged(MESH, ONLY_TO_NEW))
@@ -92,6 +94,7 @@ async def test_a_log_that_has_not_expired_fills_the_rest_and_counts_nothing_twic
     await world.agree(wire)
 
 
+@pytest.mark.long_except("n")
 @pytest.mark.parametrize("victim", "an")
 @simulated
 async def test_a_machine_falls_silent_midway(wire, monkeypatch, victim):
@@ -112,6 +115,7 @@ async def test_a_machine_falls_silent_midway(wire, monkeypatch, victim):
     await world.agree(wire)
 
 
+@pytest.mark.long
 @simulated
 async def test_a_returning_region_keeps_what_never_left_it(wire):
     world = await aged(MESH, ONLY_TO_NEW)
@@ -173,6 +177,7 @@ async def test_a_giver_remembers_what_an_earlier_rule_kept_from_it(wire, monkeyp
     await world.agree(wire)
 
 
+@pytest.mark.long
 @simulated
 async def test_a_slow_transfer_is_not_overtaken_by_a_forwarder_that_withholds(wire, monkeypatch):
     async def take_slowly(*arguments, take=taker.StateTaker.take):
@@ -196,6 +201,7 @@ async def test_a_write_that_one_giver_lost_to_a_forbidden_one_comes_from_its_ori
     assert world.documents("n")["patients/ann"] == {"by": "c"}
 
 
+@pytest.mark.long
 @simulated
 async def test_a_silent_origin_is_awaited_if_the_giver_may_have_lost_its_write():
     world = await overwritten(["ab", "bc", "bn", "cn"], cut="cn")
@@ -207,6 +213,7 @@ async def test_a_silent_origin_is_awaited_if_the_giver_may_have_lost_its_write()
     assert [row["kind"] for row in world["n"].node.status()["problems"]] == ["restrictions_differ"]
 
 
+@pytest.mark.long
 @simulated
 async def test_a_write_that_never_reached_the_new_region_is_not_erased_by_its_state():
     world = await overwritten(["ab", "bc", "bn"])
@@ -254,6 +261,7 @@ async def overwritten(edges, cut=None):
     return world
 
 
+@pytest.mark.long
 @simulated
 async def test_a_rule_that_is_tightened_midway_holds_for_the_rest(wire, monkeypatch):
     monkeypatch.setattr(packing, "PARCEL_BYTES", 0)
@@ -331,6 +339,7 @@ async def test_encrypted_entities_arrive_readable_and_clear_text_does_not(wire, 
     assert b"secret" not in wire["n"]
 
 
+@pytest.mark.long
 @simulated
 async def test_an_overdue_entity_is_unheard_for_a_grace_after_a_transfer():
     world = await aged(["an"], ONLY_TO_NEW, 2)
@@ -360,6 +369,7 @@ async def test_a_large_partition_comes_in_several_parcels_of_several_chunks(wire
     assert 3 <= wire["n"].count(b'{"buckets":') <= 4
 
 
+@pytest.mark.long
 @simulated
 async def test_a_small_partition_takes_one_parcel_and_few_requests(wire):
     async def count(call):

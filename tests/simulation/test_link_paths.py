@@ -84,7 +84,7 @@ async def crossing_s(world, size_bytes=SMALL):
     return time.monotonic() - began_s
 
 
-@pytest.mark.long_except("current-1-1", "current-4-4", "older-*")
+@pytest.mark.long_except("older-1-1", "older-4-1", "older-4-4")
 @pytest.mark.usefixtures("_either_release")
 @pytest.mark.parametrize(("stream_count", "lost_count"), [(1, 1), (4, 1), (4, 4)])
 async def test_lost_streams_are_replaced_within_their_session(world, stream_count, lost_count):
@@ -103,6 +103,7 @@ async def test_lost_streams_are_replaced_within_their_session(world, stream_coun
     assert logged(world, "link.up") == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("delay_ms", "doomed_count", "pacing_mbit_s"), [(25, 1, 0), (250, 0, 0), (25, 0, 1)]
 )
@@ -149,6 +150,7 @@ async def test_streams_that_the_peer_still_counts_do_not_keep_new_ones_out(world
         await pause_s(3)
 
 
+@pytest.mark.long_except("True-False")
 @pytest.mark.parametrize(("forward", "backward"), [(True, False), (False, True), (True, True)])
 async def test_a_lost_control_connection_is_replaced_while_state_goes_on(world, forward, backward):
     proxy = Proxy(world["west"])
@@ -163,7 +165,7 @@ async def test_a_lost_control_connection_is_replaced_while_state_goes_on(world, 
         await pause_s(0.3)
 
 
-@pytest.mark.long_except("1-*", "16-8000-27")
+@pytest.mark.long_except("16-8000-27")
 @pytest.mark.parametrize(
     ("stream_count", "bytes_per_s", "busy_s"),
     [(1, 6_000, 14), (4, 16_000, 14), (16, 8_000, 27), (16, 32_000, 14)],
@@ -185,6 +187,7 @@ async def test_a_thin_link_behind_a_proxy_is_not_taken_for_lost(
     assert (logged(world, "link.up"), logged(world, "stream.lost")) == (1, 0)
 
 
+@pytest.mark.long
 async def test_a_path_that_pauses_causes_no_dial(world):
     proxy = Proxy(world["west"])
     await start(world)
@@ -199,6 +202,7 @@ async def test_a_path_that_pauses_causes_no_dial(world):
     assert len(proxy.connections) == dial_count
 
 
+@pytest.mark.long
 async def test_a_receiver_that_waits_for_kafka_causes_no_copy_and_no_dial(world):
     proxy = Proxy(world["west"])
     await start(world)
@@ -226,6 +230,7 @@ async def session_takes(world, proxy, within_s):
     return await world.until(is_there, within_s, f"session at {proxy.address}")
 
 
+@pytest.mark.long_except("older")
 @pytest.mark.usefixtures("_either_release")
 async def test_traffic_returns_to_the_better_path_and_a_backlog_takes_both(world):
     backup, main = Proxy(world["west"], 300), Proxy(world["west"], 10)
@@ -249,6 +254,7 @@ async def test_traffic_returns_to_the_better_path_and_a_backlog_takes_both(world
     assert backup.taken_bytes > LARGE / 4
 
 
+@pytest.mark.long
 async def test_a_session_stays_on_a_path_that_is_nearly_as_good(world):
     first, second = Proxy(world["west"], 100), Proxy(world["west"], 80)
     second.cut()
@@ -284,6 +290,7 @@ async def start_on(world, first, second):
     await session_takes(world, first, 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("doomed_count", "bytes_per_s"), [(math.inf, None), (0, 8_000)])
 async def test_a_nearer_path_has_to_carry_data_too(world, doomed_count, bytes_per_s):
     main, nearer = Proxy(world["west"], 100), Proxy(world["west"], 5)
@@ -296,6 +303,7 @@ async def test_a_nearer_path_has_to_carry_data_too(world, doomed_count, bytes_pe
     assert await crossing_s(world, 3_000) < 0.3
 
 
+@pytest.mark.long
 async def test_state_leaves_the_nearest_path_while_that_is_too_thin(world):
     thin, wide = Proxy(world["west"], 5), Proxy(world["west"], 50)
     await start_on(world, thin, wide)
@@ -309,6 +317,7 @@ async def test_state_leaves_the_nearest_path_while_that_is_too_thin(world):
     assert max(await asyncio.gather(*crossings)) < 2.5
 
 
+@pytest.mark.long
 async def test_a_lost_control_connection_is_noticed_when_only_copies_arrive(world):
     main, backup = Proxy(world["west"], 10), Proxy(world["west"], 50)
     await start_on(world, main, backup)
@@ -322,6 +331,7 @@ async def test_a_lost_control_connection_is_noticed_when_only_copies_arrive(worl
         await crossing_s(world)
 
 
+@pytest.mark.long
 async def test_a_change_of_path_waits_for_a_request_but_not_for_standing_tunnels(world):
     backup, main = Proxy(world["west"], 300), Proxy(world["west"], 10)
     await start_on(world, backup, main)

@@ -88,6 +88,7 @@ async def successors_start_from_snapshots(region):
     assert all(published(one, "dead")[-1] is Absence.UNHEARD for one in region.world)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("fault", "names"),
     [

@@ -41,7 +41,7 @@ async def waiting_at_most(bound_s, east):
         assert not [lock for lock in waits.locks if lock.lost.is_set()]
 
 
-@pytest.mark.long_except("0")
+@pytest.mark.long
 @pytest.mark.parametrize("slot", [0, 1])
 async def test_a_node_stops_and_joins(east, slot):
     async with waiting_at_most(MARGIN_S, east):
@@ -50,7 +50,7 @@ async def test_a_node_stops_and_joins(east, slot):
         await east.start()
 
 
-@pytest.mark.long_except("kill-0", "pause-1", "unplug-0")
+@pytest.mark.long_except("pause-1")
 @pytest.mark.parametrize("slot", [0, 1])
 @pytest.mark.parametrize("fault", ["kill", "pause", "unplug"])
 async def test_a_node_is_lost(east, fault, slot):

@@ -271,7 +271,7 @@ async def test_a_faust_worker_needs_no_read_to_check_a_marker(broker, marker, is
     assert await markers.are_written({CHANGES: offset}) == (marker == "written")
 
 
-@pytest.mark.long_except("0", "1", "2")
+@pytest.mark.long_except("0")
 @pytest.mark.parametrize("seed", range(10))
 async def test_transactions_stay_whole_while_leaders_stop_and_writers_die(broker, seed):
     dice, acknowledged, numbers = Random(seed), [], iter(range(100_000))
@@ -523,14 +523,7 @@ async def mirror_in_outage(unmarked, outcome):
         yield regions, broker, start_target
 
 
-@pytest.mark.long_except(
-    "abort-copy-none",
-    "abort-slot-same id",
-    "abort-both-other id",
-    "commit-copy-other id",
-    "commit-slot-none",
-    "commit-both-same id",
-)
+@pytest.mark.long_except("abort-copy-none", "abort-slot-same id", "abort-both-other id")
 @pytest.mark.parametrize("successor", ["none", "same id", "other id"])
 @pytest.mark.parametrize("unmarked", [[COPY], [SLOT], [COPY, SLOT]], ids=["copy", "slot", "both"])
 @pytest.mark.parametrize("outcome", ["abort", "commit"])
@@ -553,14 +546,7 @@ async def test_the_mirror_copies_each_record_once(outcome, unmarked, successor):
         assert (row["state"], row["warnings"]) == ("up", [])
 
 
-@pytest.mark.long_except(
-    "abort-copy-False",
-    "abort-slot-True",
-    "abort-both-False",
-    "commit-copy-True",
-    "commit-slot-False",
-    "commit-both-True",
-)
+@pytest.mark.long_except("abort-copy-False", "abort-slot-True", "abort-both-False")
 @pytest.mark.parametrize("is_same_id", [False, True])
 @pytest.mark.parametrize("unmarked", [[COPY], [SLOT], [COPY, SLOT]], ids=["copy", "slot", "both"])
 @pytest.mark.parametrize("outcome", ["abort", "commit"])
@@ -581,6 +567,7 @@ async def test_the_mirror_needs_no_coordinator_to_tell_an_outcome(outcome, unmar
         assert (row["state"], row["warnings"]) == ("up", [])
 
 
+@pytest.mark.long_except("abort-a")
 @pytest.mark.parametrize(("outcome", "expected"), [("abort", "a"), ("commit", "a b")])
 async def test_a_promotion_leaves_no_transaction_open(outcome, expected):
     async with mirror_in_outage([COPY, SLOT], outcome) as (regions, _, start_target):
@@ -594,7 +581,7 @@ async def test_a_promotion_leaves_no_transaction_open(outcome, expected):
         assert (regions.west.values("t"), regions.west.open_transactions) == (expected, {})
 
 
-@pytest.mark.long_except("abort-table", "commit-log")
+@pytest.mark.long_except("commit-log")
 @pytest.mark.parametrize("settings", [{}, {"cleanup.policy": "compact"}], ids=["log", "table"])
 @pytest.mark.parametrize("outcome", ["abort", "commit"])
 async def test_a_failback_appends_each_record_once(mirrors, outcome, settings):

@@ -88,6 +88,7 @@ async def test_a_write_that_a_silent_node_may_have_stored_is_not_sent_again(east
     assert await counts_at(other) == {1}
 
 
+@pytest.mark.long
 async def test_a_watch_ends_at_a_node_whose_own_partitions_stay(east):
     _, owner = other_and_owner(east)
     stateless = east.launch(state={"enabled": False})
@@ -98,6 +99,7 @@ async def test_a_watch_ends_at_a_node_whose_own_partitions_stay(east):
             assert "watch again" in await watch.text()
 
 
+@pytest.mark.long
 async def test_requests_are_held_during_a_recovery(east):
     other, owner = other_and_owner(east)
     delay(other, "open_writer_of", 2)
@@ -123,6 +125,7 @@ async def test_held_requests_are_bounded_and_leave_room_for_other_partitions(eas
     assert time.monotonic() - began_s < 5
 
 
+@pytest.mark.long
 async def test_reads_go_on_without_kafka_but_keep_their_bounds(east):
     other, owner = other_and_owner(east)
     east.kafka.outage = Outage.SILENT
@@ -138,6 +141,7 @@ async def test_reads_go_on_without_kafka_but_keep_their_bounds(east):
     east.kafka.outage = None
 
 
+@pytest.mark.long
 async def test_after_a_timeout_conditions_wait_for_the_group_and_for_the_log(east):
     _, owner = other_and_owner(east)
     condition = {"If-Match": (await owner.read(f"/state/{VM}"))["etag"]}
@@ -191,6 +195,7 @@ async def test_a_replaced_node_that_resumes_does_not_answer_from_old_memory(east
     assert await counts_at(owner) == {1}
 
 
+@pytest.mark.long
 async def test_a_replaced_node_without_kafka_ends_its_watches_and_forwards(east):
     other, owner = other_and_owner(east)
     async with east.world.http.get(f"{owner.url}/watch?partitions=1") as watch:
@@ -270,6 +275,7 @@ async def test_a_snapshot_from_a_clock_that_was_ahead_hides_no_live_entity(east,
     assert (await other.get(f"/state/{entity}"))[0] == 200
 
 
+@pytest.mark.long_except("limit=20000-30")
 @pytest.mark.parametrize(("query", "count"), [("limit=20", 20), ("limit=20000", 30)])
 async def test_a_page_goes_on_when_a_node_is_lost_midway(east, monkeypatch, query, count):
     other, owner = other_and_owner(east)

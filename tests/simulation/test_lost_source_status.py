@@ -47,6 +47,7 @@ def offsets(rows):
     }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nodes", [1, 2])
 @pytest.mark.parametrize(
     ("options", "target"),
@@ -90,6 +91,7 @@ async def test_a_directly_read_source_that_is_lost(regions, capsys):
     assert "dwcp_mirror_lag_records" not in series
 
 
+@pytest.mark.long
 async def test_only_one_of_two_nodes_restarts(regions):
     await regions.add_node()
     await mirror_all(regions)
@@ -101,6 +103,7 @@ async def test_only_one_of_two_nodes_restarts(regions):
     assert (offsets(rows), {row["state"] for row in rows.values()}) == (OFFSETS, {"down"})
 
 
+@pytest.mark.long
 async def test_it_writes_nothing_and_gives_way_to_the_source(regions):
     await mirror_all(regions)
     await regions.stop()
@@ -133,6 +136,7 @@ async def test_commands_show_in_the_rows_and_claim_no_more_than_they_do(regions)
     assert (await command("/mirror/remove", "*"))[1] == {"t": "down"}
 
 
+@pytest.mark.long
 async def test_a_promoted_topic_hides_no_other(regions):
     await mirror_all(regions, same_name=True)
     rule = replace(Rule("east", "t", same_name=True), paused=True, promoted=True)
@@ -147,6 +151,7 @@ async def test_a_promoted_topic_hides_no_other(regions):
     assert (rows["t"]["state"], rows["t"]["cause"]) == ("paused", "Promoted")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_recreated", [False, True])
 async def test_a_mirror_topic_that_lost_records_has_no_offset(regions, is_recreated):
     await mirror_all(regions)

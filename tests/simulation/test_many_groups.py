@@ -145,6 +145,7 @@ async def test_all_moves_the_rules_last_and_comes_back(regions, move):
         assert homes(regions.source, "wide", "later") == "east east"
 
 
+@pytest.mark.long_except("direct")
 @either_route
 async def test_a_name_wins_over_a_rule_and_a_rule_over_a_glob(regions, move, is_direct):
     commit(regions.east, "a?c", "abc", "a*", "a[1]*")
@@ -157,6 +158,7 @@ async def test_a_name_wins_over_a_rule_and_a_rule_over_a_glob(regions, move, is_
             await move(regions, "a?c")
 
 
+@pytest.mark.long
 async def test_a_rule_as_typed_moves_as_a_whole(regions, move):
     commit(regions.east, "other")
     async with syncing(regions, is_direct=True, groups=".* --regex"):
@@ -177,6 +179,7 @@ async def test_a_lost_home_needs_force(regions, move):
         assert homes(regions.target, "later") == "west"
 
 
+@pytest.mark.long_except("east-north")
 @pytest.mark.parametrize(("source", "other"), [("east", "north"), ("north", "east")])
 async def test_from_leaves_the_other_source_alone(regions, move, source, other):
     await regions.stop()
@@ -210,6 +213,7 @@ async def test_groups_that_a_batch_had_no_time_for_are_compared_alone(regions, m
         assert (await move(regions, "b*"))["exact"] == ["b2", "billing"]
 
 
+@pytest.mark.long
 async def test_many_groups_share_rounds_and_leave_small_records(regions, move, monkeypatch):
     commit(regions.east, *(f"g{number}" for number in range(119)))
     async with syncing(regions, is_direct=True):
@@ -223,6 +227,7 @@ async def test_many_groups_share_rounds_and_leave_small_records(regions, move, m
         assert max(len(r.value) for r in regions.west.records(topics.SETTINGS)) < 1_000
 
 
+@pytest.mark.long
 async def test_the_summary_prints_names_as_text(regions, move):
     commit(regions.east, "b\n[red]\x1b")
     regions.east.groups_with_members.add("b\n[red]\x1b")

@@ -33,6 +33,7 @@ def stored(region, peer):
     return json.loads(values[-1])
 
 
+@pytest.mark.long
 @simulated
 async def test_a_removed_region_is_refused_until_it_joins_and_a_join_outlives_a_restart():
     world = await converged(["ab"])
@@ -169,6 +170,7 @@ async def test_the_file_counts_unless_a_command_gave_an_address():
     assert warnings(a, "address_overridden") == ""
 
 
+@pytest.mark.long
 @simulated
 async def test_a_mesh_is_healthy_at_each_step_of_a_removal_and_says_what_is_left():
     world = await federate(["ab", "ac", "bc"], partition_count=1)
@@ -194,6 +196,7 @@ async def test_a_mesh_is_healthy_at_each_step_of_a_removal_and_says_what_is_left
     assert a.node.status()["problems"] == b.node.status()["problems"] == []
 
 
+@pytest.mark.long_except("leave")
 @pytest.mark.parametrize("command", ["leave", "evict"])
 @simulated
 async def test_no_tunnel_through_a_neighbour_outlasts_a_removal(command):

@@ -144,6 +144,7 @@ async def test_the_search_reads_the_topic_and_copies_even_when_it_is_off():
     assert [row["region"] for row in report["unsearched"]] == ["iad"]  # it is asked all the same
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("has_takeover", [False, True])
 @simulated
 async def test_an_idle_partition_gets_one_more_record_so_that_kafka_compacts_it(has_takeover):

@@ -23,6 +23,7 @@ def patients_in(*regions):
     return Residency(key_spaces={"patients": regions})
 
 
+@pytest.mark.long
 @simulated
 async def test_it_is_mirrored_by_name_through_a_tunnel_and_in_a_chain():
     rules = {"b": [Rule("a", MERGED)], "c": [Rule("a", MERGED), Rule("b", COPY)]}
@@ -32,6 +33,7 @@ async def test_it_is_mirrored_by_name_through_a_tunnel_and_in_a_chain():
     assert values(line["c"], f"b.{COPY}") == [b"first"]
 
 
+@pytest.mark.long
 @simulated
 async def test_no_pattern_covers_it_or_its_copies():
     line = await mirroring(
@@ -41,6 +43,7 @@ async def test_no_pattern_covers_it_or_its_copies():
     assert not [topic for topic in line["c"].cluster.topics() if topic.endswith(f".{MERGED}")]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("residencies", "reason"),
     [
@@ -59,6 +62,7 @@ async def test_no_route_takes_it_to_an_excluded_region(residencies, reason):
     assert reason in row(line["c"], COPY)["reason"]
 
 
+@pytest.mark.long
 @simulated
 async def test_it_passes_no_excluded_region():
     line = await mirroring(LINE[:2], {"c": [Rule("a", MERGED)]}, a=patients_in("c"))

@@ -118,6 +118,7 @@ async def test_it_is_filled_once_and_restarts_write_nothing(region):
     assert [len(records) for records in region.seen.values()] == [1] * 1_200
 
 
+@pytest.mark.long
 async def test_what_happened_while_it_was_off_is_made_good(region):
     region.write(put("same"), put("changed"), put("forgotten"))
     await region.restart()
@@ -210,6 +211,7 @@ async def test_a_successor_publishes_no_less_than_a_zombie_has(region):
     assert region.counts("a") == [1, 2, 3, 4]
 
 
+@pytest.mark.long
 async def test_a_zombie_neither_writes_nor_fences_back(region):
     await region.restart()
     zombie = region.node
@@ -358,6 +360,7 @@ async def test_the_entities_of_an_undecided_transaction_are_published_again(regi
     region.check()
 
 
+@pytest.mark.long
 async def test_versions_need_only_one_of_topic_snapshot_and_clock(region):
     region.write(add("a"))
     await region.restart()
@@ -455,6 +458,7 @@ async def test_a_transfer_that_brings_nothing_new_writes_nothing(region):
     assert region.counts("a") == [1]
 
 
+@pytest.mark.long
 async def test_merge_functions_apply_and_a_new_one_rewrites_what_it_changes(region):
     region.write(patch("a", {"path": "/v", "operation": "concurrent", "value": 3}), put("b"))
     await region.restart()

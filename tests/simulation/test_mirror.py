@@ -15,12 +15,13 @@ FOUND = [
 ]
 
 
-@pytest.mark.long_except("0", "1", "2")
+@pytest.mark.long_except("0", "2")
 @pytest.mark.parametrize("seed", range(6))
 def test_each_record_arrives_once_and_in_order(seed: int) -> None:
     assert not run_mirror(seed).check
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "check"), FOUND)
 def test_a_fault_that_was_in_the_product_is_found(name, check):
     (mutant,) = (mutant for mutant in SCRIPTED if name in mutant.name)
@@ -28,6 +29,7 @@ def test_a_fault_that_was_in_the_product_is_found(name, check):
     assert hunt(mutant, [1]).killed_by == check
 
 
+@pytest.mark.long
 async def test_a_promotion_fences_a_stale_owner_that_claimed_after_the_idle_member():
     async with Trial(Schedule(0, partitions=3, promotes=True)) as trial:
         member, stale, _ = trial.targets

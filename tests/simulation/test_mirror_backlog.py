@@ -3,6 +3,8 @@
 import asyncio
 from types import SimpleNamespace
 
+import pytest
+
 from connectors.kafka.protocol.requests import EndTxn, Produce
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog
@@ -49,11 +51,13 @@ async def largest_writes(sessions, partition_count, bytes_per_s, **settings):
     )
 
 
+@pytest.mark.long
 async def test_a_fast_target_gets_large_transactions(sessions):
     largest = await largest_writes(sessions, 4, 2e8)
     assert 2 * WINDOW_BYTES < largest.transaction_bytes < 0.6 * LOCAL_WINDOW_BYTES_MAX
 
 
+@pytest.mark.long
 async def test_a_window_that_was_set_does_not_grow(sessions):
     largest = await largest_writes(sessions, 4, 2e8, adapts_window=False)
     assert largest.transaction_bytes < 1.2 * WINDOW_BYTES

@@ -25,6 +25,7 @@ async def test_exact_rules_form_a_chain_that_does_not_loop_back():
     assert "would be a loop" in row(ring["b"], "b.a.orders")["reason"]
 
 
+@pytest.mark.long
 @simulated
 async def test_patterns_form_no_chain():
     rules = CHAIN | {"c": [Rule("b", "a.*"), Rule("a", topics.LOG)], "d": [Rule("c", "*")]}
@@ -34,6 +35,7 @@ async def test_patterns_form_no_chain():
     assert values(line["c"], "b.a.orders") == values(line["d"], "c.a.dwcp.log") == []
 
 
+@pytest.mark.long
 @simulated
 async def test_the_first_source_s_residency_ends_a_chain():
     line = await mirroring(LINE, CHAIN, a=Residency({"orders": ("b", "c")}))
@@ -43,6 +45,7 @@ async def test_the_first_source_s_residency_ends_a_chain():
     assert "orders may only go to b, c" in row(line["d"], "b.a.orders")["reason"]
 
 
+@pytest.mark.long
 @simulated
 async def test_a_consensus_log_changes_route_without_loss_or_repeats():
     log_rule = Rule("a", topics.LOG, priority="control")
@@ -60,6 +63,7 @@ async def test_a_consensus_log_changes_route_without_loss_or_repeats():
         assert row(ring["b"], "orders")["state"] == orders_state
 
 
+@pytest.mark.long_except("c")
 @pytest.mark.parametrize("allowed", ["b", "c"])
 @simulated
 async def test_a_consensus_log_needs_every_region_on_its_way_to_be_allowed(allowed):

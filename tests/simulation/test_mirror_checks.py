@@ -209,6 +209,7 @@ async def test_committed_records_of_another_producer_are_named(pair, is_aborted,
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("outage_s", "warning"), [(30, ""), (200, "DeletesMayBeMissing")])
 @pytest.mark.parametrize("outage", ["pause", "restart"])
 async def test_an_outage_longer_than_tombstones_last_is_named(pair, outage, outage_s, warning):
@@ -238,6 +239,7 @@ async def test_a_paused_rule_creates_no_topic(pair):
     assert "east.t" not in pair.west.topics()
 
 
+@pytest.mark.long
 async def test_requests_to_kafka_do_not_grow_with_the_number_of_topics(pair, monkeypatch):
     calls = []
 

@@ -43,7 +43,7 @@ async def differences(regions, node):
     return result["different"] + result["known_differences"]
 
 
-@pytest.mark.long_except("[*]")
+@pytest.mark.long
 @pytest.mark.parametrize("pattern", ["t", "*"])
 async def test_a_topic_moves_there_and_back_twice_without_a_repeat(regions, pattern):
     await mirrored(regions, topic=pattern)
@@ -67,6 +67,7 @@ async def test_a_topic_moves_there_and_back_twice_without_a_repeat(regions, patt
         here, there = there, here
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("trouble", "text"),
     [
@@ -110,6 +111,7 @@ async def test_promotion_is_refused_while_records_may_be_missing(regions, troubl
     assert not regions.target.rules.get("east", "t").promoted
 
 
+@pytest.mark.long
 async def test_a_pattern_is_not_promoted_while_one_of_its_topics_has_no_mirror_topic(regions):
     await mirrored(regions, topic="*")
     regions.west.denied_topics.add("u")
@@ -183,6 +185,7 @@ async def test_records_that_never_left_are_listed_until_they_are_accepted(region
     assert (verdict(regions.source), await differences(regions, regions.source)) == (("up",), [])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("reset_to", "unread"), [(None, "s0 s1 x y"), (6, "y")])
 async def test_a_group_comes_home_to_the_first_record_that_never_left(regions, reset_to, unread):
     regions.east.group_offsets["g"] = {SOURCE: 4}
@@ -200,7 +203,7 @@ async def test_a_group_comes_home_to_the_first_record_that_never_left(regions, r
     assert regions.read(regions.east, offset=regions.east.group_offsets["g"][SOURCE]) == unread
 
 
-@pytest.mark.long_except("3-*", "1-s0*", "0--*")
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kept", "stranded", "expected"),
     [
@@ -222,6 +225,7 @@ async def test_records_that_the_home_has_lost_come_back(regions, kept, stranded,
     assert regions.read(regions.east) == expected
 
 
+@pytest.mark.long_except("recreate", "expire both")
 @pytest.mark.parametrize("fate", ["delete", "recreate", "expire", "expire both"])
 async def test_a_home_topic_that_is_gone_or_empty(regions, fate):
     await mirrored(regions)
@@ -250,6 +254,7 @@ async def test_a_home_topic_with_other_records_is_refused_until_it_is_deleted(re
     assert regions.read(regions.east) == "a b c x y"
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("is_killed", [False, True])
 async def test_records_between_mirrored_ones_need_force(regions, is_killed):
     await mirrored(regions)
@@ -270,6 +275,7 @@ async def test_records_between_mirrored_ones_need_force(regions, is_killed):
     assert verdict(regions.source) == ("up", "RecordsSkipped")
 
 
+@pytest.mark.long
 async def test_records_that_the_promoted_topic_had_before_mirroring_need_force(regions):
     regions.west.create(TopicSpec("t", 1))
     regions.produce(regions.west, "own")
@@ -280,6 +286,7 @@ async def test_records_that_the_promoted_topic_had_before_mirroring_need_force(r
     assert "between offsets 0 and" in (await reverse(regions))["problems"][0]
 
 
+@pytest.mark.long
 async def test_a_removed_rule_works_like_a_promotion(regions):
     await mirrored(regions)
     await regions.ask(regions.target, "/mirror/remove", OUTWARD)
@@ -292,6 +299,7 @@ async def test_a_removed_rule_works_like_a_promotion(regions):
     assert (regions.read(regions.east), verdict(regions.source)) == ("a b c x", ("up",))
 
 
+@pytest.mark.long
 async def test_the_new_rule_keeps_options_and_covers_new_and_empty_partitions(regions):
     regions.east.grow("t", 2)
     await mirrored(regions, priority="state", limit_mib_s=5, keep_retention=True)
@@ -329,6 +337,7 @@ async def test_an_open_transaction_or_a_write_after_the_plan_stops_the_way_home(
     assert regions.read(regions.east) == "a b c s0 s1 x y"
 
 
+@pytest.mark.long
 async def test_reversing_again_does_not_list_records_that_came_home(regions):
     await mirrored(regions)
     await outage(regions, "s0")
@@ -340,6 +349,7 @@ async def test_reversing_again_does_not_list_records_that_came_home(regions):
     assert regions.read(regions.east) == "a b c s0 x y z"
 
 
+@pytest.mark.long
 async def test_a_rule_that_has_taken_over_some_partitions_is_reversed_all_the_same(regions):
     regions.east.create(TopicSpec("mm2-offsets.west.internal", 1))  # MirrorMaker leaves one
     regions.east.grow("t", 2)
@@ -357,6 +367,7 @@ async def test_a_rule_that_has_taken_over_some_partitions_is_reversed_all_the_sa
     assert verdict(regions.source) == ("up", "UnreplicatedRecords")
 
 
+@pytest.mark.long
 async def test_the_way_home_says_so_if_retention_took_records_of_the_outage(regions):
     await mirrored(regions)
     await outage(regions)
@@ -366,7 +377,7 @@ async def test_the_way_home_says_so_if_retention_took_records_of_the_outage(regi
     assert row_in(regions.source)["cause"] == "RetentionOverrun"
 
 
-@pytest.mark.long_except("1-*-compact", "0--delete")
+@pytest.mark.long_except("1-x y z w-compact")
 @pytest.mark.parametrize("policy", ["delete", "compact"])
 @pytest.mark.parametrize(("kept", "written"), [(1, "x y z w"), (0, "")])
 async def test_a_promoted_topic_that_lost_its_end_skips_no_new_record(
@@ -384,6 +395,7 @@ async def test_a_promoted_topic_that_lost_its_end_skips_no_new_record(
     assert regions.read(regions.east).split() == f"a b c {written} later".split()
 
 
+@pytest.mark.long
 async def test_an_idle_topic_that_has_moved_before_still_names_what_never_left(regions):
     await mirrored(regions)
     for _ in range(2):
@@ -403,6 +415,7 @@ async def test_an_idle_topic_that_has_moved_before_still_names_what_never_left(r
     assert (verdict(regions.source), await differences(regions, regions.source)) == (("up",), [])
 
 
+@pytest.mark.long
 async def test_a_home_that_lost_its_end_among_equal_records_is_not_guessed_at(regions):
     regions.produce(regions.east, "a a a", time_ms=1)
     await mirrored(regions, "")
@@ -423,6 +436,7 @@ async def test_a_home_that_lost_its_end_and_has_expired_the_rest_is_refused(regi
         await reverse(regions)
 
 
+@pytest.mark.long
 async def test_a_record_that_the_mirror_left_out_is_not_replaced_by_a_repeat(regions):
     regions.east.corrupt(*SOURCE, 2)
     await mirrored(regions, "a b bad")
@@ -435,6 +449,7 @@ async def test_a_record_that_the_mirror_left_out_is_not_replaced_by_a_repeat(reg
     assert regions.read(regions.east) == "a b bad x"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("start", ["at", "takeover"])
 async def test_a_topic_that_was_not_mirrored_from_its_start_comes_home(regions, start):
     if start == "at":
@@ -450,6 +465,7 @@ async def test_a_topic_that_was_not_mirrored_from_its_start_comes_home(regions, 
     assert regions.read(regions.east) == "a b x"
 
 
+@pytest.mark.long
 async def test_mirrormakers_repeats_at_the_end_do_not_come_home(regions):
     left_by_mirrormaker(regions, "a b c", "a b c b", 1, tp=SOURCE)
     await mirrored(regions, "")
@@ -460,6 +476,7 @@ async def test_mirrormakers_repeats_at_the_end_do_not_come_home(regions):
     assert regions.read(regions.east) == "a b c x"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("written", ["", "x"])
 async def test_the_next_reversal_does_not_forget_records_that_never_left(regions, written):
     await mirrored(regions)
@@ -476,6 +493,7 @@ async def test_the_next_reversal_does_not_forget_records_that_never_left(regions
         assert (report["problems"], regions.read(regions.west)) == ([], "a b c s0 new")
 
 
+@pytest.mark.long
 async def test_promotion_and_the_way_home_without_a_node_at_the_source(regions):
     await regions.stop(regions.source)
     async with regions.reading("east"):
@@ -489,6 +507,7 @@ async def test_promotion_and_the_way_home_without_a_node_at_the_source(regions):
     assert (regions.read(regions.east), verdict(regions.source)) == ("a b c x", ("up",))
 
 
+@pytest.mark.long
 async def test_two_nodes_promote_and_answer_for_each_others_partitions(regions):
     regions.east.grow("t", 2)
     await regions.add_node()

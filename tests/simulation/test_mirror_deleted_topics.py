@@ -67,7 +67,7 @@ def rules(node):
     return [rule.topic for rule in node.rules.all()]
 
 
-@pytest.mark.long_except("linked-0-0", "linked-2-3", "direct-0-1", "direct-2-4")
+@pytest.mark.long_except("direct-0-1", "direct-2-4")
 @pytest.mark.parametrize("delay_s", range(5))
 @pytest.mark.parametrize("source_later_s", [0, 2])
 async def test_the_mirror_topic_does_not_come_back(routed, delay_s, source_later_s):
@@ -79,7 +79,7 @@ async def test_the_mirror_topic_does_not_come_back(routed, delay_s, source_later
     assert (await routed.settled(), routed.west.user_topics()) == (None, {"east.other"})
 
 
-@pytest.mark.long_except("linked-True", "direct-False")
+@pytest.mark.long
 @pytest.mark.parametrize("is_source_deleted", [False, True])
 async def test_a_rebuild_waits_for_the_source(routed, is_source_deleted):
     await start(routed)
@@ -95,14 +95,7 @@ async def test_a_rebuild_waits_for_the_source(routed, is_source_deleted):
     assert is_source_deleted or routed.copied(SOURCE) == "a b"
 
 
-@pytest.mark.long_except(
-    "linked-pause-True",
-    "direct-pause_and_resume-False",
-    "linked-*_glob-False",
-    "direct-promote-True",
-    "direct-move-False",
-    "linked-move_and_return-True",
-)
+@pytest.mark.long_except("linked-pause_and_resume_a_glob-False")
 @pytest.mark.parametrize("is_in_file", [False, True])
 @pytest.mark.parametrize(
     "commands", [pause, pause_and_resume, pause_and_resume_a_glob, promote, move, move_and_return]
@@ -120,7 +113,7 @@ async def test_commands_leave_nothing_and_the_name_can_be_used_again(routed, com
     assert ((await routed.settled())["state"], routed.copied(SOURCE)) == ("up", "new")
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 async def test_a_deletion_between_two_runs_does_not_override_a_later_file(routed):
     await start(routed, is_in_file=True)
     await move(routed)
@@ -133,7 +126,7 @@ async def test_a_deletion_between_two_runs_does_not_override_a_later_file(routed
     assert ((await routed.settled())["state"], routed.target.rule_store.overrides()) == ("up", [])
 
 
-@pytest.mark.long_except("linked-pause-False", "direct-move_and_return-True")
+@pytest.mark.long_except("direct-move_and_return-True")
 @pytest.mark.parametrize("is_in_file", [False, True])
 @pytest.mark.parametrize("commands", [pause, move_and_return])
 async def test_the_users_rule_for_that_name_stays(routed, commands, is_in_file):
@@ -145,7 +138,7 @@ async def test_the_users_rule_for_that_name_stays(routed, commands, is_in_file):
     assert routed.row()["cause"] == "NoMatchingTopic"
 
 
-@pytest.mark.long_except("linked")
+@pytest.mark.long
 async def test_add_makes_a_commands_rule_the_users(routed):
     await start(routed)
     await pause_and_resume(routed)
@@ -154,7 +147,7 @@ async def test_add_makes_a_commands_rule_the_users(routed):
     assert rules(routed.target) == ["*", "t"]
 
 
-@pytest.mark.long_except("linked")
+@pytest.mark.long
 async def test_a_pause_ahead_of_a_topic_holds(routed):
     await start(routed)
     await pause(routed, topic="later")
@@ -163,7 +156,7 @@ async def test_a_pause_ahead_of_a_topic_holds(routed):
     assert (await routed.settled("later"))["state"] == "paused"
 
 
-@pytest.mark.long_except("linked-east", "direct-west")
+@pytest.mark.long
 @pytest.mark.parametrize("survivor", ["east", "west"])
 async def test_a_promotion_outlasts_the_loss_of_one_topic(routed, survivor):
     await start(routed)
@@ -173,7 +166,7 @@ async def test_a_promotion_outlasts_the_loss_of_one_topic(routed, survivor):
     assert routed.target.rules.get("east", "t").promoted
 
 
-@pytest.mark.long_except("linked-east", "direct-west", "linked-no route")
+@pytest.mark.long_except("direct-west")
 @pytest.mark.parametrize("doubt", ["east", "west", "no route"])
 async def test_a_hidden_or_unreachable_topic_is_not_taken_for_deleted(routed, doubt, monkeypatch):
     inspect = MemoryLog.inspect_topics

@@ -24,6 +24,7 @@ async def test_a_node_added_at_the_source_takes_over_and_hands_back(regions):
     assert ((await regions.settled())["state"], regions.copied()) == ("up", "a b c d")
 
 
+@pytest.mark.long
 async def test_flows_both_ways_neither_loop_nor_undo_an_offset_reset(regions):
     await regions.stop(regions.source, regions.target)
     async with regions.reading("east"), regions.reading("west"):
@@ -38,6 +39,7 @@ async def test_flows_both_ways_neither_loop_nor_undo_an_offset_reset(regions):
         assert "west.east.t" not in await MemoryLog(regions.east).list_topics()
 
 
+@pytest.mark.long
 async def test_a_same_named_copy_is_not_copied_back(regions):
     await regions.stop(regions.source, regions.target)
     async with regions.reading("east"), regions.reading("west"):
@@ -49,6 +51,7 @@ async def test_a_same_named_copy_is_not_copied_back(regions):
         assert "copy" in regions.row(node=regions.source)["reason"]
 
 
+@pytest.mark.long
 async def test_a_group_of_the_same_name_is_carried_from_each_source(regions):
     await regions.stop()
     north = regions.kafka["north"] = MemoryCluster(lambda: 0)

@@ -400,6 +400,7 @@ async def test_a_copy_without_any_position_is_given_its_offset(sites):
     assert problem.text.endswith("`dwcp mirror resume --at next` continues at offset 3")
 
 
+@pytest.mark.long_except("skip-settings0")
 @pytest.mark.parametrize("settings", [{}, COMPACT])
 @pytest.mark.parametrize("choice", ["replay", "skip"])
 async def test_the_stranded_records_of_a_failback_are_not_missing(mirrors, choice, settings):

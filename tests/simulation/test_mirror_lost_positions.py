@@ -37,7 +37,7 @@ async def restarted(regions):
     return row
 
 
-@pytest.mark.long_except("linked-fields0-lost0", "direct-fields1-lost1", "direct-fields2-lost0")
+@pytest.mark.long_except("direct-fields1-lost1", "direct-fields2-lost0")
 @pytest.mark.parametrize("lost", [OWN_TOPICS, [topics.MIRROR]])
 @pytest.mark.parametrize("fields", [{}, {"same_name": True}, {"transactions": False}])
 async def test_status_names_the_offset_that_repeats_and_skips_nothing(routed, lost, fields):
@@ -56,7 +56,7 @@ async def test_status_names_the_offset_that_repeats_and_skips_nothing(routed, lo
     )
 
 
-@pytest.mark.long_except("linked")
+@pytest.mark.long
 async def test_one_command_serves_empty_short_and_long_partitions(routed):
     routed.east.grow("t", 3)
     routed.produce(routed.east, "a", ("t", 1))
@@ -71,7 +71,7 @@ async def test_one_command_serves_empty_short_and_long_partitions(routed):
         assert routed.west.values("east.t", number) == routed.east.values("t", number)
 
 
-@pytest.mark.long_except("linked-a a-", "direct-b-foreign")
+@pytest.mark.long_except("direct-b-foreign")
 @pytest.mark.parametrize(("at_source", "at_target"), [("a a", ""), ("b", "foreign")])
 async def test_no_offset_is_named_if_the_records_leave_a_doubt(routed, at_source, at_target):
     routed.produce(routed.east, "a a", time_ms=1)

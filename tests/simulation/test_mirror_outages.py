@@ -67,6 +67,7 @@ async def test_a_topic_that_leaves_the_list_of_a_pattern_keeps_a_row(pair, way_o
         assert (await pair.mirror("", paused=True))["state"] == "paused"
 
 
+@pytest.mark.long_except("")
 @pytest.mark.parametrize("before", ["", "a"])
 async def test_a_position_that_was_lost_across_a_restart_stops_the_partition(pair, before):
     await pair.mirror(before)

@@ -60,6 +60,7 @@ def lost(count, gaps, name="t"):
 WARNING = lost("2 offsets in 1 overrun", "1 to 2")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["link", "fallback", "direct"])
 async def test_a_rule_continues_on_every_route(regions, kind):
     await mirrored(regions, on_overrun="continue")
@@ -72,6 +73,7 @@ async def test_a_rule_continues_on_every_route(regions, kind):
         assert topic_verdict(row_in(regions.target)) is Verdict.AT_RISK
 
 
+@pytest.mark.long
 async def test_the_warning_adds_up_survives_restarts_and_is_cleared(regions):
     await mirrored(regions, on_overrun="continue")
     await overrun(regions, "b c", 3)  # no record follows
@@ -99,6 +101,7 @@ async def test_the_option_is_named_and_releases_a_stopped_partition(regions):
     assert outcome(regions) == ("up", "a d", lost("2 offsets in 1 overrun", "1 to 2"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_stopped", [False, True])
 async def test_a_recreated_source_still_stops(regions, is_stopped):
     await mirrored(regions, on_overrun="stop" if is_stopped else "continue")
@@ -120,6 +123,7 @@ async def test_a_source_that_is_recreated_right_after_an_overrun_moves_no_positi
     assert row_in(regions.target)["partitions"]["0"]["offset"] == 1
 
 
+@pytest.mark.long
 async def test_the_warning_hides_no_other_about_skipped_records(regions):
     await mirrored(regions, on_overrun="continue")
     await overrun(regions, "b c d", 3)
@@ -129,6 +133,7 @@ async def test_the_warning_hides_no_other_about_skipped_records(regions):
     assert outcome(regions)[2:] == ("RecordsSkipped: other", warning)
 
 
+@pytest.mark.long
 async def test_a_truncated_source_still_stops(regions):
     regions.produce(regions.east, "x y")
     await mirrored(regions, on_overrun="continue")
@@ -147,6 +152,7 @@ async def test_records_beyond_the_stored_position_are_not_copied_again(regions):
     assert "beyond its stored position" in row_in(regions.target)["reason"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("words", ["b", "b - -"])
 async def test_deleting_what_was_copied_or_aborted_stops_nothing(regions, words):
     await mirrored(regions)
@@ -166,6 +172,7 @@ async def test_a_wrong_option_is_refused(regions, fields, text):
         await regions.ask(regions.target, "/mirror", rule)
 
 
+@pytest.mark.long
 async def test_mirrormakers_file_has_a_key_for_it(processes):
     a, b = Cluster("t"), Cluster()
     a.write("t", "a")
@@ -178,7 +185,7 @@ async def test_mirrormakers_file_has_a_key_for_it(processes):
     assert b.values("t") == "a c"
 
 
-@pytest.mark.long_except("stop-link", "stop-direct", "continue-fallback")
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["link", "fallback", "direct"])
 @pytest.mark.parametrize("on_overrun", ["stop", "continue"])
 async def test_what_streams_has_processed_and_purged_is_passed(regions, kind, on_overrun):
@@ -194,6 +201,7 @@ async def test_what_streams_has_processed_and_purged_is_passed(regions, kind, on
     assert [entry["event"] for entry in logs].count("mirror.purge_passed") == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "groups", [{}, {"my-app": 2}, {"other": 3}, {"my": 3, "my-app": 2}, {"my-app-by-key": 3}]
 )
@@ -204,6 +212,7 @@ async def test_a_purge_that_no_commit_confirms_is_an_overrun(regions, groups):
     assert outcome(regions, PURGED) == ("RetentionOverrun", "a")
 
 
+@pytest.mark.long
 async def test_a_commit_excuses_no_other_topic(regions):
     tp = ("my-app-counts-changelog", 0)
     await mirrored(regions, tp)
@@ -212,6 +221,9 @@ async def test_a_commit_excuses_no_other_topic(regions):
     assert outcome(regions, tp) == ("RetentionOverrun", "a")
 
 
+@pytest.mark.long_except(
+    "my-app-LogUnavailableError-waiting-at_last0", "my-app-KafkaAccessError-stopped-at_last1"
+)
 @pytest.mark.parametrize(
     ("group", "error", "meanwhile", "at_last"),
     [
@@ -249,6 +261,7 @@ async def test_a_commit_in_flight_is_waited_for(regions):
     assert outcome(regions, PURGED) == ("up", "a d")
 
 
+@pytest.mark.long
 async def test_a_topic_that_was_purged_before_it_was_mirrored(regions):
     regions.east.create(TopicSpec(PURGED[0], 1))
     regions.produce(regions.east, "a b", PURGED)
@@ -257,6 +270,7 @@ async def test_a_topic_that_was_purged_before_it_was_mirrored(regions):
     assert outcome(regions, PURGED) == ("up", "")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("unread", ["", "d"])
 async def test_an_application_moves_there_and_back_while_it_purges(regions, unread):
     east, west = regions.east, regions.west
@@ -283,6 +297,7 @@ async def test_an_application_moves_there_and_back_while_it_purges(regions, unre
     assert regions.read(east, PURGED, east.group_offsets["my-app"][PURGED]) == "z"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("committed", "warnings"), [(2, []), (1, ["TargetTrimmed"])])
 async def test_an_application_may_purge_its_mirror_topic(regions, committed, warnings):
     await mirrored(regions, PURGED)
@@ -294,6 +309,7 @@ async def test_an_application_may_purge_its_mirror_topic(regions, committed, war
     assert [text.partition(":")[0] for text in outcome(regions, PURGED)[2:]] == warnings
 
 
+@pytest.mark.long
 async def test_verify_fails_until_the_loss_is_accepted(regions):
     await mirrored(regions, on_overrun="continue")
     await overrun(regions, "b c d", 3)
@@ -304,6 +320,7 @@ async def test_verify_fails_until_the_loss_is_accepted(regions):
     assert (await verify(regions, "t"))["ok"]
 
 
+@pytest.mark.long_except("b c")
 @pytest.mark.parametrize("words", ["b c", "b c d"])
 async def test_verify_accepts_a_purge_by_streams(regions, words):
     await mirrored(regions, PURGED)
@@ -312,6 +329,7 @@ async def test_verify_accepts_a_purge_by_streams(regions, words):
     assert (await verify(regions, PURGED[0]))["ok"]
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("is_linked", [True, False])
 async def test_only_an_offset_past_the_gap_translates_exactly(regions, is_linked):
     await mirrored(regions, on_overrun="continue")
@@ -325,6 +343,7 @@ async def test_only_an_offset_past_the_gap_translates_exactly(regions, is_linked
     assert reasons == [WARNING, WARNING, WARNING, ""]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("offset", "is_exact"), [(1, False), (2, False), (3, True)])
 async def test_only_a_group_past_the_gap_moves_exactly(regions, offset, is_exact):
     await regions.source.stored_homes.save(Home("g", "east", 1))
@@ -336,6 +355,7 @@ async def test_only_a_group_past_the_gap_moves_exactly(regions, offset, is_exact
     assert regions.read(regions.west, SOURCE, regions.west.group_offsets["g"][SOURCE]) == "d"
 
 
+@pytest.mark.long
 async def test_a_reversed_rule_keeps_the_option(regions):
     await mirrored(regions, on_overrun="continue")
     await promote(regions)

@@ -31,7 +31,7 @@ async def stop_at_a_large_record(regions, **options):
     return await regions.settled()
 
 
-@pytest.mark.long_except("linked-before0-*", "direct-before1-*")
+@pytest.mark.long_except("direct-before1-after1")
 @pytest.mark.parametrize(
     ("before", "after"),
     [(SMALL_LIMIT, LARGE_LIMIT), ({"cleanup.policy": "compact"}, {"cleanup.policy": "delete"})],
@@ -48,7 +48,7 @@ async def test_a_record_that_overtakes_the_sources_setting_stops_nothing(routed,
     assert (routed.row()["state"], routed.copied()) == ("up", f"a {LARGE} z")
 
 
-@pytest.mark.long_except("linked-True", "direct-False")
+@pytest.mark.long
 @pytest.mark.parametrize("transactions", [True, False])
 async def test_it_stays_stopped_until_the_mirror_topic_is_altered(routed, transactions):
     reason = (await stop_at_a_large_record(routed, transactions=transactions))["reason"]
@@ -70,7 +70,7 @@ async def test_a_limit_that_cannot_be_followed_stops_it_until_it_can(routed):
     assert routed.copied() == f"a {LARGE} z"
 
 
-@pytest.mark.long_except("linked")
+@pytest.mark.long
 async def test_a_refusal_that_no_setting_shows_is_retried_ever_less_often(routed, monkeypatch):
     attempts = []
 
@@ -88,7 +88,7 @@ async def test_a_refusal_that_no_setting_shows_is_retried_ever_less_often(routed
     assert (routed.row()["state"], routed.copied()) == ("up", "a b")
 
 
-@pytest.mark.long_except("linked")
+@pytest.mark.long
 async def test_a_record_can_be_left_out_during_a_retry(routed):
     await stop_at_a_large_record(routed)
     await routed.stop(routed.source, routed.target)

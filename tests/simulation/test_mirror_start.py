@@ -57,6 +57,7 @@ async def test_at_begins_with_the_first_record_that_is_not_older(regions, at, ex
     assert (regions.read(regions.west, COPY), state(regions)) == (expected, ("up", ""))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_in_file", [False, True])
 async def test_latest_is_the_time_of_the_rule_also_for_later_topics(regions, is_in_file):
     regions.produce(regions.east, "before")
@@ -78,6 +79,7 @@ async def test_latest_is_the_time_of_the_rule_also_for_later_topics(regions, is_
     assert [regions.read(regions.west, tp) for tp in copies] == ["after"] * 3
 
 
+@pytest.mark.long
 async def test_latest_counts_from_the_command_even_if_the_link_is_down(regions):
     regions.produce(regions.east, "before")
     await regions.stop(regions.source, regions.target)
@@ -89,6 +91,7 @@ async def test_latest_counts_from_the_command_even_if_the_link_is_down(regions):
     assert regions.read(regions.west, COPY) == "after"
 
 
+@pytest.mark.long
 async def test_latest_is_not_misled_by_a_timestamp_from_the_future(regions):
     regions.produce(regions.east, "future", time_ms=wall_ms() + 10**9)
     regions.produce(regions.east, "before")
@@ -110,6 +113,7 @@ async def test_at_moves_no_partition_that_has_a_position_and_refuses_the_future(
         assert caught.value.field == "at"
 
 
+@pytest.mark.long_except("1-False")
 @pytest.mark.parametrize(("offset", "is_moved"), [(1, False), (2, True)])
 async def test_a_group_before_the_first_mirrored_record_needs_force(regions, offset, is_moved):
     regions.produce(regions.east, "a b - ", time_ms=1)
@@ -120,6 +124,7 @@ async def test_a_group_before_the_first_mirrored_record_needs_force(regions, off
     assert (report["moved"], report["skipped"]) == (is_moved, 2 - offset)
 
 
+@pytest.mark.long_except("a b c-4", "a b c-None")
 @pytest.mark.parametrize(
     ("copied", "stored"),
     [("a b c", 4), ("a b c", 1), ("a b c", None), ("a b c b", 1), ("a b b c", 3), ("", None)],
@@ -131,6 +136,7 @@ async def test_a_takeover_neither_loses_nor_repeats(regions, copied, stored):
     assert (state(regions), regions.row()["warnings"]) == (("up", ""), [])
 
 
+@pytest.mark.long_except("mm2-offsets.east.internal-fields2-EAST_t")
 @pytest.mark.parametrize(
     ("offsets_topic", "fields", "name"),
     [
@@ -151,6 +157,7 @@ async def test_a_takeover_with_other_names_and_an_idle_partition(
     assert regions.read(regions.west, (name, 1)) == ("" if "at" in fields else "first")
 
 
+@pytest.mark.long_except("-None", "c-1")
 @pytest.mark.parametrize(("timed", "stored"), [("", 1), ("", None), ("c", 1)])
 async def test_a_takeover_finds_records_that_got_their_timestamp_from_mirrormaker(
     regions, timed, stored
@@ -162,6 +169,7 @@ async def test_a_takeover_finds_records_that_got_their_timestamp_from_mirrormake
     assert (state(regions), regions.row()["warnings"]) == (("up", ""), [])
 
 
+@pytest.mark.long
 async def test_a_takeover_waits_for_mirrormaker_and_warns_if_it_comes_back(regions):
     left_by_mirrormaker(regions, "a", "a", 1)
     adding = asyncio.create_task(add(regions))
@@ -184,6 +192,7 @@ async def test_a_takeover_waits_for_mirrormaker_and_warns_if_it_comes_back(regio
     assert "ForeignRecords" in str(regions.row()["warnings"])
 
 
+@pytest.mark.long_except("a b-a b c d-4-beyond the source's end-None")
 @pytest.mark.parametrize(
     ("source", "copied", "stored", "cause", "added"),
     [
@@ -212,6 +221,7 @@ async def test_an_ambiguous_takeover_stops_with_its_cause(
     assert state(regions) == ("up", "")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("source", "copied", "has_gap"), [("a b c d", "a c", True), ("x a x b d", "x b", False)]
 )
@@ -222,6 +232,7 @@ async def test_a_gap_before_mirrormakers_offset_is_a_warning(regions, source, co
     assert ("such as that at offset 1" in str(regions.row()["warnings"])) == has_gap
 
 
+@pytest.mark.long
 async def test_counting_does_not_translate_what_another_replicator_wrote(regions):
     left_by_mirrormaker(regions, "a - b c", "a b c c", None, offsets_topic="elsewhere")
     await add(regions)
@@ -232,6 +243,7 @@ async def test_counting_does_not_translate_what_another_replicator_wrote(regions
     assert regions.west.group_offsets["g"] == {COPY: 1}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("stored", [3, 1])
 async def test_a_takeover_says_so_if_the_source_has_expired_unmirrored_records(regions, stored):
     left_by_mirrormaker(regions, "a b c d e", "a b c", stored)
@@ -257,6 +269,7 @@ async def test_a_takeover_waits_for_a_transaction_that_mirrormaker_has_read(regi
     assert regions.read(regions.west, COPY) == "a b c"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("source", "copied"), [("- b a", "a b a"), ("a b a", "- b a")])
 async def test_a_takeover_of_a_topic_that_is_compacted_on_one_side(regions, source, copied):
     regions.east.set_settings("t", {"cleanup.policy": "compact"})
@@ -271,6 +284,7 @@ async def test_a_takeover_of_a_topic_that_is_compacted_on_one_side(regions, sour
     assert (state(regions), regions.row()["warnings"]) == (("up", ""), [])
 
 
+@pytest.mark.long
 async def test_a_longer_tail_is_compared_if_mirrormaker_died_while_repeating(regions, monkeypatch):
     monkeypatch.setattr(takeover, "TAILS", (10, 100))
     words = [f"r{number}" for number in range(40)]
@@ -280,6 +294,7 @@ async def test_a_longer_tail_is_compared_if_mirrormaker_died_while_repeating(reg
     assert regions.read(regions.west, COPY) == f"{copied} r39"
 
 
+@pytest.mark.long
 async def test_pause_and_resume_search_again(regions):
     left_by_mirrormaker(regions, "a b c", "a", 2)
     await add(regions)
@@ -290,6 +305,7 @@ async def test_pause_and_resume_search_again(regions):
     assert (regions.read(regions.west, COPY), state(regions)) == ("a b c", ("up", ""))
 
 
+@pytest.mark.long
 async def test_without_a_takeover_the_operator_resumes_at_latest(regions):
     left_by_mirrormaker(regions, "a b", "a b", 2, offsets_topic="elsewhere")
     await add(regions)
@@ -300,6 +316,7 @@ async def test_without_a_takeover_the_operator_resumes_at_latest(regions):
     assert (regions.read(regions.west, COPY), regions.row()["warnings"]) == ("a b c", [])
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("is_ambiguous", [False, True])
 async def test_groups_keep_their_place_across_a_takeover(regions, is_ambiguous):
     copied = "a b c d" + " aborted" * is_ambiguous

@@ -44,7 +44,7 @@ def slow_transactions(seconds):
     return patch.object(MemoryWriter, "append_some", delayed)
 
 
-@pytest.mark.long_except("6-False-*-promote", "6-True-*-pause", "25-*-remove")
+@pytest.mark.long
 @pytest.mark.parametrize("action", ["promote", "pause", "remove"])
 @pytest.mark.parametrize(
     ("delay_s", "is_silent", "expected"),
@@ -68,6 +68,7 @@ async def test_no_record_lands_after_a_command_that_stops_a_topic(
     assert regions.read(regions.west, SECOND) == expected
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("route", "fields"), [("/mirror", {"paused": True}), ("/mirror/remove", {"override": True})]
 )
@@ -97,6 +98,7 @@ async def test_a_fenced_node_that_has_not_read_the_promotion_copies_nothing(regi
     assert regions.read(regions.west, SECOND) == ""
 
 
+@pytest.mark.long
 async def test_a_node_that_its_group_has_expelled_fences_the_nodes_it_does_not_know(regions):
     async def lose_joins(call):
         if call.name == "group.join":
@@ -120,6 +122,7 @@ async def test_a_node_that_its_group_has_expelled_fences_the_nodes_it_does_not_k
     assert regions.read(regions.west) == "a b c NEW"
 
 
+@pytest.mark.long
 async def test_other_topics_go_on_after_a_fence(regions):
     regions.east.grow("t", 2)
     await regions.add_node()
@@ -148,6 +151,7 @@ async def test_a_promotion_that_cannot_fence_fails_and_is_completed_by_repeating
     assert (await promote(regions, force=True))["promoted"]
 
 
+@pytest.mark.long
 async def test_a_promotion_after_a_restart_without_the_source_names_offset_and_age(regions):
     await mirrored(regions, topic="*")
     await regions.stop()
@@ -286,6 +290,7 @@ async def lost(processes, fate, *, is_stopped=True):
     return a, b, processes.start(b, a, IDENTITY, aliases=("B", "A"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fate", ["delete", "recreate", "recreate noticed"])
 async def test_the_opposite_file_restores_a_lost_topic(processes, fate):
     a, b, opposite = await lost(processes, fate)
@@ -297,6 +302,7 @@ async def test_the_opposite_file_restores_a_lost_topic(processes, fate):
     assert (a.values("t"), a.values("kept")) == ("a b c d", "k")
 
 
+@pytest.mark.long
 async def test_the_first_file_does_not_undo_a_restore(processes):
     a, b, opposite = await lost(processes, "delete")
     await processes.rows(opposite)
@@ -325,6 +331,7 @@ async def test_a_restored_topic_goes_back_to_the_first_file_without_a_repeat(pro
     assert ((await processes.states(forward))["t"], b.values("t")) == ("up", "a b c d")
 
 
+@pytest.mark.long
 async def test_two_files_move_all_topics_with_their_options_and_without_heartbeats(processes):
     a, b, lines = Cluster("t"), Cluster(), f"{IDENTITY}emit.heartbeats.enabled = true\n"
     a.write("t", "a")
@@ -367,6 +374,7 @@ async def test_nothing_is_restored_if_the_first_flow_could_run_unseen(processes,
     assert "t" not in a.topics()
 
 
+@pytest.mark.long
 async def test_a_restart_of_the_first_flow_does_not_begin_a_restore(processes):
     a, b, opposite = await lost(processes, "delete")
     b.groups_with_members.add("dwcp-b-from-a")

@@ -30,6 +30,7 @@ async def refusal(regions, offset, *, back=False):
     return row["reason"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_linked", [True, False])
 async def test_every_offset_both_ways_with_a_thinned_map(regions, is_linked, monkeypatch):
     monkeypatch.setattr(offsets, "SPANS_MAX", 6)
@@ -93,6 +94,7 @@ async def test_records_before_the_first_mirrored_one(regions):
     assert await unread(regions, 2) == await unread(regions, 0, back=True) == ("c", True)
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("is_linked", [True, False])
 async def test_a_record_that_was_left_out(regions, is_linked):
     regions.east.corrupt(*SOURCE, 1)
@@ -106,6 +108,7 @@ async def test_a_record_that_was_left_out(regions, is_linked):
     assert await unread(regions, 3) == ("d", True)
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("back", [False, True])
 async def test_a_recreated_source_has_no_translation(regions, back):
     await regions.mirror("a b")
@@ -114,6 +117,7 @@ async def test_a_recreated_source_has_no_translation(regions, back):
     assert "TopicRecreated" in await refusal(regions, 1, back=back)
 
 
+@pytest.mark.long
 async def test_each_node_answers_for_its_partitions(regions):
     regions.east.grow("t", 2)
     await regions.add_node()

@@ -49,6 +49,7 @@ async def outcome(regions):
     return status["cause"] or status["state"], regions.copied(), *warnings
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ROUTES)
 async def test_a_target_that_was_away_passes_a_trim_and_trims_itself(regions, kind):
     await away_during(regions, "b c d e")
@@ -61,6 +62,7 @@ async def test_a_target_that_was_away_passes_a_trim_and_trims_itself(regions, ki
         assert await outcome(regions) == ("up", "d e f")
 
 
+@pytest.mark.long
 @simulated
 async def test_trims_behind_a_tunnel():
     line = await mirroring(LINE[:2], {"c": [Rule("a", LOG, priority="control")]})
@@ -79,6 +81,7 @@ async def test_trims_behind_a_tunnel():
     assert (status["state"], status["warnings"]) == ("up", [])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("noted", [0, 2])
 async def test_no_other_gap_is_passed(regions, noted):
     await away_during(regions, "b c d")
@@ -108,6 +111,7 @@ async def test_a_note_about_an_earlier_topic_covers_nothing(regions):
     assert await outcome(regions) == ("RetentionOverrun", "a")
 
 
+@pytest.mark.long
 async def test_a_slow_node_does_not_lower_the_note(regions):
     class LateLog(MemoryLog):
         async def append(self, *arguments):
@@ -140,6 +144,7 @@ async def test_a_copy_trims_while_its_origin_may_not(regions):
     assert await outcome(regions) == ("up", "c", "TargetTrimmed")
 
 
+@pytest.mark.long_except("trimmed2")
 @pytest.mark.parametrize("trimmed", [[LOG], [COPY], [LOG, COPY]])
 async def test_verify_compares_what_both_still_hold(regions, trimmed):
     await mirrored(regions)
@@ -155,6 +160,7 @@ async def test_verify_compares_what_both_still_hold(regions, trimmed):
     assert not (await verify(regions))["ok"]
 
 
+@pytest.mark.long
 async def test_a_copy_gets_small_segments(regions):
     await mirrored(regions)
     assert regions.west.inspect(COPY).own_settings["segment.bytes"] == str(64 << 20)

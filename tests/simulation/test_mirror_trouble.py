@@ -363,6 +363,7 @@ async def test_a_copy_that_is_deleted_begins_anew(copying, is_paused):
     assert copying.row()["state"] == "up"
 
 
+@pytest.mark.long
 async def test_a_topic_with_a_limit_is_copied_no_faster_and_holds_up_no_other(copying):
     await copying.change_rule(limit_mib_s=1 / 1_024)
     counts: list[int] = []
@@ -526,6 +527,7 @@ async def test_a_copy_that_kafka_created_for_a_consumer_gets_its_settings(copyin
     assert found.settings["segment.ms"] == "5"
 
 
+@pytest.mark.long
 async def test_new_topics_are_found_while_others_are_tried_again(copying, monkeypatch):
     append_all = MemoryWriter.append_all
 

@@ -46,6 +46,7 @@ async def verified(copying, topic=None, source="east"):
     return await verify(copying, topic, source, (copying.source, copying.target))
 
 
+@pytest.mark.long
 async def test_patterns_are_expanded_and_unknown_topics_refused(copying):
     copying.write("a b")
     copying.write("c", to=("payments", 1))
@@ -62,6 +63,7 @@ async def test_patterns_are_expanded_and_unknown_topics_refused(copying):
     assert (await verified(copying, "*"))["records"] == 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("at", ["earliest", "latest"])
 async def test_what_a_topic_held_before_it_was_made_anew_is_no_difference(copying, at):
     copying.write("a")
@@ -81,6 +83,7 @@ async def test_what_a_topic_held_before_it_was_made_anew_is_no_difference(copyin
     assert (found["records"], found["different"]) == (2 if at == "earliest" else 1, [])
 
 
+@pytest.mark.long
 async def test_after_a_kill_it_is_known_where_records_stand_though_none_came_since(copying):
     for texts, quiet_s in (("a", 3), ("b c", 15)):
         copying.write(texts)
@@ -93,6 +96,7 @@ async def test_after_a_kill_it_is_known_where_records_stand_though_none_came_sin
     assert map_.to_target(3) == end - 1  # a consumer group that has read all stays there
 
 
+@pytest.mark.long
 async def test_records_of_others_at_the_end_of_a_copy_are_a_difference(copying):
     copying.write("a")
     await copying.link_for(2)
@@ -109,6 +113,7 @@ async def kill_after_next_commit(copying, monkeypatch):
         await restart_target(copying)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("later", ["", "c"])
 async def test_a_kill_after_the_first_transaction_hides_no_record(copying, later, monkeypatch):
     copying.write("a b")
@@ -119,6 +124,7 @@ async def test_a_kill_after_the_first_transaction_hides_no_record(copying, later
     assert (result["records"], result["not_compared"]) == (2 + len(later), [])
 
 
+@pytest.mark.long
 async def test_a_kill_after_a_resume_does_not_revive_the_map_of_a_recreated_topic(
     copying, monkeypatch
 ):

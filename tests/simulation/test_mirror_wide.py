@@ -67,6 +67,7 @@ async def test_one_transaction_carries_all_slots(pair, transactions):
     assert {(topics.MIRROR, number) for number in range(SLOTS)} <= with_records
 
 
+@pytest.mark.long_except("True-0", "False-2")
 @pytest.mark.parametrize("slot", [0, SLOTS - 1])
 @pytest.mark.parametrize("is_from_start", [True, False])
 async def test_a_slot_without_a_leader_holds_up_no_other(pair, transactions, slot, is_from_start):
@@ -91,6 +92,7 @@ async def test_a_slot_without_a_leader_holds_up_no_other(pair, transactions, slo
     assert lacking(pair, "a") == []
 
 
+@pytest.mark.long
 async def test_a_culprit_that_kafka_does_not_name_is_found_in_few_transactions(pair, transactions):
     await mirror_wide(pair)
     transactions.clear()
@@ -109,6 +111,7 @@ async def test_a_culprit_that_kafka_does_not_name_is_found_in_few_transactions(p
     assert lacking(pair, "a") == []
 
 
+@pytest.mark.long
 async def test_thin_traffic_over_many_partitions_is_committed_less_often(sessions, transactions):
     pair, defaults = sessions, MirrorConfig()
     pair.is_linked_back = False

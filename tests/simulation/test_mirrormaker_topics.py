@@ -40,6 +40,7 @@ async def written(regions, seconds, topics=HEARTBEATS):
     return [after - earlier for after, earlier in zip(counts(), before, strict=True)]
 
 
+@pytest.mark.long
 async def test_aliases_separator_and_interval_shape_the_topics(regions):
     at_source = regions.east.topics()
     await begin(regions, source_alias="A", target_alias="B", separator="_", heartbeat_interval_s=5)
@@ -51,6 +52,7 @@ async def test_aliases_separator_and_interval_shape_the_topics(regions):
     assert regions.east.topics() == at_source
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("switch", "left"), [("heartbeats", {CHECKPOINTS}), ("checkpoints", {*HEARTBEATS})]
 )
@@ -59,6 +61,7 @@ async def test_each_kind_can_be_turned_off(regions, switch, left):
     assert {CHECKPOINTS, *HEARTBEATS}.intersection(regions.west.topics()) == left
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("trouble", ["link", "leader", "pause", "removal", "stop", "kafka"])
 async def test_heartbeats_end_when_the_source_is_not_read(regions, trouble, monkeypatch):
     async def fail(*_):
@@ -81,6 +84,7 @@ async def test_heartbeats_end_when_the_source_is_not_read(regions, trouble, monk
     assert await written(regions, 30) == [0, 0]
 
 
+@pytest.mark.long
 async def test_a_source_without_a_node_and_same_names(regions):
     await begin(regions, rule={"same_name": True})
     await regions.stop(regions.source)
@@ -91,6 +95,7 @@ async def test_a_source_without_a_node_and_same_names(regions):
         assert (unread(regions, SOURCE), unread(regions, SOURCE, "h")) == ("c", "b c")
 
 
+@pytest.mark.long
 async def test_wide_patterns_both_ways_do_not_mirror_into_these_topics(regions):
     def config(source):
         return {"topics": [{"from": source, "topic": "*"}], "mirrormaker": {source: {}}}
@@ -101,6 +106,7 @@ async def test_wide_patterns_both_ways_do_not_mirror_into_these_topics(regions):
     assert [(row["topic"], row["state"]) for row in rows] == [("t", "up")]
 
 
+@pytest.mark.long
 async def test_a_rule_that_names_heartbeats_gets_the_sources_own(regions):
     regions.east.create(TopicSpec("heartbeats", 1))
     regions.produce(regions.east, "beat", ("heartbeats", 0))
@@ -108,6 +114,7 @@ async def test_a_rule_that_names_heartbeats_gets_the_sources_own(regions):
     assert regions.read(regions.west, ("east.heartbeats", 0)) == "beat"
 
 
+@pytest.mark.long
 async def test_checkpoints_follow_change_and_go_back_at_once(regions):
     await begin(regions, offset=1, checkpoint_interval_s=30)
     regions.east.group_offsets["g"] = {SOURCE: 3}
@@ -123,6 +130,7 @@ async def test_checkpoints_follow_change_and_go_back_at_once(regions):
     assert await written(regions, 90, [CHECKPOINTS]) == [0]
 
 
+@pytest.mark.long
 async def test_a_checkpoint_does_not_pass_what_is_not_mirrored_or_not_from_the_source(regions):
     await begin(regions, checkpoint_interval_s=1)
     regions.produce(regions.west, "foreign", COPY)
@@ -132,6 +140,7 @@ async def test_a_checkpoint_does_not_pass_what_is_not_mirrored_or_not_from_the_s
     assert unread(regions) == "foreign d"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_group_gone", [False, True])
 async def test_a_rebuilt_mirror_topic_withdraws_its_checkpoints(regions, is_group_gone):
     await begin(regions, offset=4)
@@ -181,6 +190,7 @@ async def test_a_refused_topic_holds_up_nothing_else(regions):
     assert await written(regions, 10) == [10, 10]
 
 
+@pytest.mark.long
 async def test_two_nodes_share_checkpoints_and_only_a_failover_commits(regions):
     regions.east.grow("t", 2)
     regions.produce(regions.east, "x y", ("t", 1))

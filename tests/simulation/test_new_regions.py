@@ -31,6 +31,7 @@ async def rules_when_ready(federation, switches, within_s=REACH_S + 2):
     return {switch.to_json()["in_force"] for switch in switches}
 
 
+@pytest.mark.long
 @simulated
 async def test_it_begins_without_its_peer_and_names_one_that_turns_out_old():
     federation = await federate(["ab"])
@@ -120,6 +121,7 @@ async def test_nodes_that_vote_at_once_agree():
     assert nodes[0].rules == nodes[1].rules
 
 
+@pytest.mark.long_except("None")
 @pytest.mark.parametrize("setting", [None, 1])
 @simulated
 async def test_only_an_absent_setting_is_a_trouble_among_peers_on_rules_2(setting):
@@ -130,6 +132,7 @@ async def test_only_an_absent_setting_is_a_trouble_among_peers_on_rules_2(settin
     assert ("add `state: {merge_rules: 2}`" in waits(switch)) is (setting is None)
 
 
+@pytest.mark.long
 @simulated
 async def test_a_peer_stays_on_rules_1_when_a_node_without_partitions_joins_it():
     federation = await federate(["ab", "bc"], partition_count=1)

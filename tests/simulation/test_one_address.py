@@ -96,6 +96,7 @@ def older(*names):
         yield
 
 
+@pytest.mark.long
 async def test_siblings_come_and_go_and_outlive_the_listed_node(world):
     east, west = world
     await world.start()
@@ -116,6 +117,7 @@ async def test_siblings_come_and_go_and_outlive_the_listed_node(world):
     assert [link.node for link in links_of(east.node) if link.is_learned] == ["west-1"]
 
 
+@pytest.mark.long_except("Policy.RANDOM-OwnAddresses.THEMSELVES")
 @pytest.mark.parametrize(
     ("policy", "own"),
     [
@@ -241,6 +243,7 @@ async def test_one_node_gets_the_whole_rate_limit_and_several_share_it(world):
         assert (sent_bytes() - before) / 2 == pytest.approx(50_000, rel=0.1)
 
 
+@pytest.mark.long
 async def test_each_sending_node_has_the_rate_limit_and_starves_no_session(world):
     east, west = world
     east.node_count, west.node_count = 2, 3
@@ -316,6 +319,7 @@ async def test_nodes_of_one_name_are_told_apart(world):
     await assert_all_arrives(world)
 
 
+@pytest.mark.long
 async def test_what_a_former_address_led_to_is_forgotten(world):
     east, _ = world
     await world.start()
@@ -328,6 +332,7 @@ async def test_what_a_former_address_led_to_is_forgotten(world):
     assert not sessions_of(east.node)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["east-0", "west-0", "nobody"])
 async def test_where_each_node_is_listed_no_other_address_is_dialled(world, name):
     east, west = world

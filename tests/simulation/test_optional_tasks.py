@@ -33,6 +33,7 @@ def supervisor():
     return Supervisor(Mock())
 
 
+@pytest.mark.long
 async def test_a_node_that_may_not_write_its_samples_warns_and_stays_healthy():
     async def append(log, topic, *arguments, allowed=MemoryLog.append, **options):
         if topic == topics.LINKS:

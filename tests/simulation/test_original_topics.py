@@ -66,7 +66,7 @@ def listed(report):
     return {row.setting: row.new for row in report.settings if row.region == "east"}
 
 
-@pytest.mark.long_except("original0-*", "original3-*")
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("original", "changed"),
     [
@@ -97,6 +97,7 @@ async def test_a_failback_never_lets_the_original_keep_less(topic, original, cha
     assert {row.setting for row in report.settings if row.is_kept} == changed.keys()
 
 
+@pytest.mark.long
 async def test_it_keeps_what_it_inherits_from_its_brokers(topic):
     topic.regions.east.default_settings |= FOR_EVER | STAMPED
     topic.kafka["east"].create("t", 3, {})  # the empty partitions must not hand it to the rule
@@ -112,6 +113,7 @@ async def test_it_keeps_what_it_inherits_from_its_brokers(topic):
     assert topic.own("east") == {}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_old_peer", [False, True])
 async def test_the_plan_lists_exactly_the_changes_that_are_made(topic, monkeypatch, is_old_peer):
     async def describe_as_0_4_0(inspector, _peer, query):
@@ -134,6 +136,7 @@ async def test_the_plan_lists_exactly_the_changes_that_are_made(topic, monkeypat
         assert former in str(report.warnings)
 
 
+@pytest.mark.long
 async def test_a_change_after_the_plan_is_reported_and_shortens_nothing(topic):
     await topic.begin("a")
     await topic.lose("S", "b")
@@ -146,7 +149,7 @@ async def test_a_change_after_the_plan_is_reported_and_shortens_nothing(topic):
     assert "not in the plan: t in east: compression.type" in str(command.report.warnings)
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 @either_route
 async def test_long_after_a_reverse_it_follows_only_what_deletes_nothing(topic, is_direct):
     await topic.begin("a", STAMPED)
@@ -178,7 +181,7 @@ async def test_a_policy_that_would_delete_records_is_left_to_the_operator(topic)
     assert (await topic.come_back()).ok
 
 
-@pytest.mark.long_except("linked")
+@pytest.mark.long
 @either_route
 async def test_a_planned_cutover_lists_its_changes_and_the_way_back_undoes_them(topic):
     await topic.begin("a", STAMPED)
@@ -197,7 +200,7 @@ async def test_a_planned_cutover_lists_its_changes_and_the_way_back_undoes_them(
     assert topic.own("east") == FOR_EVER | STAMPED
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 @either_route
 async def test_after_each_round_trip_the_standby_follows_its_source_again(topic):
     await topic.begin("a", STAMPED)
@@ -213,7 +216,7 @@ async def test_after_each_round_trip_the_standby_follows_its_source_again(topic)
         assert topic.has("west", retention | LIFTED)
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 @either_route
 async def test_the_former_settings_outlast_an_abort_and_a_restart(topic):
     await topic.begin("a", STAMPED, billing=1)
@@ -237,6 +240,7 @@ async def test_a_node_that_has_not_joined_its_region_knows_of_no_upgrade(topic):
         await topic.post("east", "/mirror/reverse", {"from": "west", "topic": "t"})
 
 
+@pytest.mark.long
 async def test_an_original_without_records_keeps_its_settings_too(topic):
     await topic.begin("", STAMPED)
     await topic.lose("", "b", meanwhile=partial(topic.alter, "west", ONE_DAY))
@@ -246,6 +250,7 @@ async def test_an_original_without_records_keeps_its_settings_too(topic):
     assert topic.own("east") == FOR_EVER | STAMPED
 
 
+@pytest.mark.long
 async def test_a_standby_that_has_lost_history_meanwhile_is_not_ready(topic):
     await topic.begin("a b")
     await topic.lose("", "c", meanwhile=partial(topic.alter, "west", ONE_DAY))
@@ -256,6 +261,7 @@ async def test_a_standby_that_has_lost_history_meanwhile_is_not_ready(topic):
     assert (topic.read("east"), await topic.verdict()) == ("a b c", "at risk")
 
 
+@pytest.mark.long
 async def test_raising_the_originals_retention_does_not_stop_the_failback(topic):
     await topic.begin("a b", ONE_DAY)
     await topic.lose("", "c", meanwhile=partial(topic.alter, "west", FOR_EVER))
@@ -268,6 +274,7 @@ async def hang(*_):
     await asyncio.Event().wait()
 
 
+@pytest.mark.long_except("silent", "denied")
 @pytest.mark.parametrize(
     "alter",
     [
@@ -296,6 +303,7 @@ async def test_a_failure_to_restore_only_warns_and_a_repeat_restores(topic, monk
     assert topic.has("west", LIFTED)
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("sees_source", [True, False])
 async def test_a_mirror_of_0_4_0_learns_its_sources_settings(topic, monkeypatch, sees_source):
     with monkeypatch.context() as released:
@@ -330,6 +338,7 @@ async def test_without_the_right_to_override_it_stops_before_the_fence(topic):
     assert "Kafka refuses the correction" in str(report.waiting)
 
 
+@pytest.mark.long
 async def test_a_replay_keeps_timestamps_and_gives_the_settings_back(topic, monkeypatch):
     was_lifted = []
     await topic.begin("a", STAMPED)

@@ -31,6 +31,7 @@ FENCE = ("deny shop WRITE topic t", "deny shop WRITE topic dwcp.fenced.t")
 REQUESTS = 15  # of a cutover that waits for nothing
 
 
+@pytest.mark.long
 @either_route
 async def test_it_carries_out_the_plan_that_it_shows(locked, is_direct):
     async with syncing(locked, is_direct=is_direct, same_name=True):
@@ -53,7 +54,7 @@ async def test_it_carries_out_the_plan_that_it_shows(locked, is_direct):
     assert "DENY WRITE on topic t for User:shop in east" in [change["new"] for change in audited]
 
 
-@pytest.mark.long_except("3", "5", "7", "9", "11", "13", "15")
+@pytest.mark.long_except("3")
 @pytest.mark.parametrize("answers", range(3, REQUESTS + 1))
 async def test_it_continues_after_a_kill_at_any_request(linked, answers):
     count = itertools.count(1)
@@ -70,6 +71,7 @@ async def test_it_continues_after_a_kill_at_any_request(linked, answers):
     assert await stored(linked.west) == acls(*APPLICATIONS)
 
 
+@pytest.mark.long
 async def test_it_waits_for_transactions_and_then_for_consumers(linked):
     linked.east.open_transactions[SOURCE] = linked.east.bounds(SOURCE).high_watermark
     linked.write("c")
@@ -110,7 +112,7 @@ async def test_a_super_users_late_record_fails_it(linked):
     assert "passed the fence" in result["problems"][0]
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 @either_route
 async def test_an_abort_restores_acls_and_groups_until_the_promotion(locked, is_direct):
     async with syncing(locked, is_direct=is_direct, same_name=True):
@@ -132,6 +134,7 @@ async def test_an_abort_restores_acls_and_groups_until_the_promotion(locked, is_
         assert await stored(locked.east) == acls(*APPLICATIONS, *FENCE)
 
 
+@pytest.mark.long
 async def test_an_abort_ends_a_command_that_waits(linked):
     linked.east.groups_with_members.add("billing")
     waiting = asyncio.create_task(cut_over(linked))
@@ -142,6 +145,7 @@ async def test_an_abort_ends_a_command_that_waits(linked):
     assert await stored(linked.east) == acls(*APPLICATIONS)
 
 
+@pytest.mark.long_except("True")
 @pytest.mark.parametrize("is_literal", [False, True])
 async def test_the_fence_of_an_open_topic_is_never_copied(locked, is_literal):
     await enforce(locked.east)
@@ -157,6 +161,7 @@ async def test_the_fence_of_an_open_topic_is_never_copied(locked, is_literal):
     assert not await stored(locked.west)
 
 
+@pytest.mark.long
 async def test_there_and_back_and_there_again(linked):
     for word, cluster in zip("cde", (linked.west, linked.east, linked.west), strict=True):
         assert (await cut_over(linked, back=cluster is linked.east))["ok"]
@@ -166,6 +171,7 @@ async def test_there_and_back_and_there_again(linked):
     assert linked.east.values("t") == "a b c d e"
 
 
+@pytest.mark.long
 async def test_a_forced_promotion_lifts_the_fence_without_the_other_region(linked):
     await cut_over(linked)
     await linked.stop(linked.target)
@@ -213,6 +219,7 @@ async def test_nothing_is_fenced_if_it_could_not_finish(linked, monkeypatch):
     assert not linked.target.journal.recent_cutovers()
 
 
+@pytest.mark.long_except("fields5")
 @pytest.mark.parametrize(
     "fields",
     [
@@ -239,6 +246,7 @@ async def test_a_group_that_kafka_hides_is_named(locked):
     assert "billing may read these topics, but does not move" in trial.result["notes"][0]
 
 
+@pytest.mark.long
 async def test_a_moved_group_may_read_its_other_topics(linked):
     await enforce(linked.east, *APPLICATIONS, "billing READ topic u")
     await add(linked, "u")
@@ -255,6 +263,7 @@ async def test_a_group_that_failed_over_first_gets_its_rights(linked):
     assert acls("billing READ group billing") <= await stored(linked.west)
 
 
+@pytest.mark.long
 async def test_an_abort_lifts_the_fence_even_if_acls_were_ignored_since(linked):
     linked.east.groups_with_members.add("billing")
     await cut_over(linked, 3)
@@ -263,6 +272,7 @@ async def test_an_abort_lifts_the_fence_even_if_acls_were_ignored_since(linked):
     assert await stored(linked.east) == acls(*APPLICATIONS)
 
 
+@pytest.mark.long
 async def test_an_abort_leaves_a_group_that_another_cutover_moved(linked):
     await add(linked, "u")
     linked.east.group_offsets["billing"]["u", 0] = 0
@@ -286,6 +296,7 @@ async def test_a_late_problem_stops_it_before_the_promotion(linked):
     assert not (await running)["promoted"]
 
 
+@pytest.mark.long
 async def test_a_new_topic_does_not_displace_the_reversal(linked):
     await cut_over(linked, topic="*", reverse=False)
     await add(linked, "u")
@@ -293,6 +304,7 @@ async def test_a_new_topic_does_not_displace_the_reversal(linked):
     assert linked.source.rules.source_of("t") == "west", (result["ok"], result["topics"])
 
 
+@pytest.mark.long
 async def test_a_group_that_began_after_the_cutover_is_not_left_behind(linked):
     await cut_over(linked)
     linked.west.group_offsets["fresh"] = {SOURCE: 1}
@@ -304,6 +316,7 @@ async def test_a_group_that_began_after_the_cutover_is_not_left_behind(linked):
     assert (await cut_over(linked, back=True))["groups"] == ["billing", "fresh"]
 
 
+@pytest.mark.long
 async def test_a_group_moves_again_if_it_went_on_at_the_source(linked):
     with pytest.raises(KilledError):
         await cut_over(linked, dies="/mirror/failover".__eq__)
@@ -327,6 +340,7 @@ async def test_it_can_be_ended_if_the_source_is_lost_after_the_promotion(linked)
     assert (await cut_over(linked, reverse=False, ignore=["*"]))["step"] == "done"
 
 
+@pytest.mark.long
 async def test_many_topics_are_reversed_in_several_requests(linked, monkeypatch):
     monkeypatch.setattr("dwcp.client.cutover.REVERSED_AT_ONCE", 1)
     await add(linked, "u")

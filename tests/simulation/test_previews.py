@@ -194,6 +194,7 @@ async def test_a_put_after_a_delete_arrives_with_the_end_of_the_lifetime(sites, 
     assert iad.shown("vm") is None
 
 
+@pytest.mark.long
 async def test_a_backlog_beyond_the_memory_limit_is_read_again(sites, monkeypatch):
     ams, iad = sites
     monkeypatch.setattr(review_queue, "HELD_BYTES_MAX", 2_000)

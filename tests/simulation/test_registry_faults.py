@@ -228,6 +228,7 @@ def variants(site, count):
     return [site.register(EXTENDED | {"team": number}) for number in range(count)]
 
 
+@pytest.mark.long
 async def test_a_slow_registry_is_not_asked_for_each_record(site):
     await site.start()
     site.registry.delay_s = 0.15
@@ -237,6 +238,7 @@ async def test_a_slow_registry_is_not_asked_for_each_record(site):
     await site.counts(200)
 
 
+@pytest.mark.long
 async def test_a_new_node_waits_only_once_for_a_silent_registry(site):
     await site.start()
     numbers = variants(site, 8)
@@ -255,6 +257,7 @@ async def test_a_new_node_waits_only_once_for_a_silent_registry(site):
     site.registry.is_silent = False
 
 
+@pytest.mark.long
 async def test_unknown_ids_share_one_wait(site):
     await site.start()
     for number in range(100, 130):

@@ -2,6 +2,8 @@
 
 import itertools
 
+import pytest
+
 from streams import topics
 from tests.harness.simulated.topology import federate, simulated
 
@@ -22,6 +24,7 @@ async def pair_with_fallback():
     return federation
 
 
+@pytest.mark.long
 @simulated
 async def test_relays_on_a_line_do_not_wait_for_each_other():
     line = await mesh("abcd", {"a": "b", "b": "ac", "c": "bd", "d": "c"})
@@ -35,6 +38,7 @@ async def test_relays_on_a_line_do_not_wait_for_each_other():
     await line.converge()
 
 
+@pytest.mark.long
 @simulated
 async def test_each_record_arrives_once_while_the_link_comes_and_goes():
     federation = await mesh("abc", {"c": "b"})
@@ -48,6 +52,7 @@ async def test_each_record_arrives_once_while_the_link_comes_and_goes():
     await federation.converge()  # the link is still cut, so only the relay can have done it
 
 
+@pytest.mark.long
 @simulated
 async def test_only_the_named_relays_forward():
     federation = await mesh("abcd", {"c": "d", "d": "c"})
@@ -60,6 +65,7 @@ async def test_only_the_named_relays_forward():
     assert [len(federation[name].entities()) for name in "bcd"] == [4, 0, 0]
 
 
+@pytest.mark.long
 @simulated
 async def test_the_peer_s_kafka_takes_over_from_a_relay():
     federation = await mesh("abc", {"c": "b"})

@@ -91,7 +91,7 @@ def assert_alarm(region):
     assert REMEDY in region.node.product.status()["modules"]["links"]["cause"]
 
 
-@pytest.mark.long_except("runs-0", "runs-equal", "restarts-7", "crashes-100")
+@pytest.mark.long_except("runs-equal")
 @pytest.mark.parametrize("new_count", [0, 7, "equal", 100])
 @pytest.mark.parametrize("peer", ["runs", "restarts", "crashes"])
 @simulated
@@ -110,6 +110,7 @@ async def test_the_region_is_stopped_and_its_peer_takes_nothing(new_count, peer)
         await DrivenManager("a", 1, *logs(pair, "a")).recover_all()
 
 
+@pytest.mark.long
 @simulated
 async def test_a_peer_remembers_after_its_copies_have_expired():
     pair = await started(["ab"])
@@ -140,7 +141,7 @@ async def test_a_restore_under_an_open_link_is_noticed():
     assert_alarm(pair["b"])
 
 
-@pytest.mark.long_except("False-100", "True-7")
+@pytest.mark.long_except("True-7")
 @pytest.mark.parametrize("new_count", [7, 100])
 @pytest.mark.parametrize("is_reading", [False, True])
 @simulated
@@ -176,7 +177,7 @@ async def split_histories(new_count, old="b", new="c"):
     return ring
 
 
-@pytest.mark.long_except("100")
+@pytest.mark.long
 @pytest.mark.parametrize("new_count", [7, 100])
 @simulated
 async def test_a_neighbour_does_not_forward_the_other_history(new_count):
@@ -213,6 +214,7 @@ async def test_a_dry_run_shows_who_has_taken_the_new_history():
     assert shown(ring["b"]) == {"n": 135}
 
 
+@pytest.mark.long_except("1")
 @pytest.mark.parametrize("merge_rules", [1, 2])
 @simulated
 async def test_the_remedy_keeps_the_writes_of_both_histories_once(merge_rules):
@@ -271,6 +273,7 @@ async def test_the_remedy_names_what_it_cannot_save():
     assert (len(result.unsaved), shown(pair["b"])) == (1, {"n": 37})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("last", ["marker", "withheld", "converted", "expired", "transferred"])
 @simulated
 async def test_an_intact_log_raises_no_alarm(last):

@@ -106,6 +106,7 @@ def line(sessions):
     return Line(sessions)
 
 
+@pytest.mark.long
 @simulated
 async def test_a_copy_stays_after_its_origin_is_removed_from_the_peers():
     regions = await federate(["ab", "bc"], partition_count=1)
@@ -162,6 +163,7 @@ async def test_the_rule_is_stored_before_the_first_record(line):
     assert stored[0] == [f"{ORIGINS}{COPY}/{kafka.topic_id(COPY)}/a/payments"]
 
 
+@pytest.mark.long
 async def test_a_chain_passes_on_the_first_origins_rule_and_its_changes(line):
     await line.copy(only("b", "c"))
     assert await line.mirrored("c", "b", COPY) == "first"

@@ -72,6 +72,7 @@ async def test_a_watch_has_not_caught_up_with_a_topic_that_is_not_filled():
     assert sorted(name for name, *_ in changes(await watching)) == NAMES
 
 
+@pytest.mark.long
 @simulated
 async def test_a_position_stays_young_only_while_its_watch_is_open():
     region = await filled_region()
@@ -84,6 +85,7 @@ async def test_a_position_stays_young_only_while_its_watch_is_open():
         await watched(region, read[0]["position"], "nothing/")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("before_s", "after_s"), [(KEPT_S, 86_400), (86_400, KEPT_S)])
 @simulated
 async def test_the_shorter_retention_holds_when_it_is_changed(before_s, after_s):

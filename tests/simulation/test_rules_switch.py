@@ -52,6 +52,7 @@ def test_only_an_evicted_region_is_not_waited_for(standing, entries):
     assert awaited == ([] if standing is Standing.EVICTED else ["b"])
 
 
+@pytest.mark.long
 @simulated
 async def test_all_wait_for_a_distant_region_and_then_switch():
     federation = await federate(["ab", "bc"])
@@ -108,6 +109,7 @@ async def test_an_entry_from_before_a_rollback_does_not_count():
     assert "region b has a node that runs an earlier release" in waits(switches["a"])
 
 
+@pytest.mark.long
 @simulated
 async def test_the_entry_is_kept_by_a_restart_and_withdrawn_for_an_unwilling_node():
     federation = await federate(["ab"])
@@ -150,6 +152,7 @@ async def switched_pair_and(setting):
     return federation, switches | await start(federation, b=2, c=setting)
 
 
+@pytest.mark.long
 @simulated
 async def test_a_region_that_joins_with_rules_1_converges_and_is_named():
     federation, switches = await switched_pair_and(1)

@@ -50,9 +50,7 @@ async def killed_after(loss, route, **fields):
         await loss.come_back(stranded="replay", **fields)
 
 
-@pytest.mark.long_except(
-    "linked-east/mirror/reverse", "direct-west/*", "direct-east/mirror/failover"
-)
+@pytest.mark.long
 @pytest.mark.parametrize(
     "route", ["east/mirror/reverse", "west/mirror/reconcile", "east/mirror/failover"]
 )
@@ -73,7 +71,7 @@ async def test_until_the_handover_the_survivor_aborts_alone(loss, route):
     assert await loss.verdict() == "ready"
 
 
-@pytest.mark.long_except("linked-east/*", "direct-west/*")
+@pytest.mark.long_except("direct-west/mirror/reverse")
 @pytest.mark.parametrize("route", ["east/mirror/promote", "west/mirror/reverse"])
 async def test_after_the_handover_it_is_a_new_loss(loss, route):
     await killed_after(loss, route)
@@ -131,7 +129,7 @@ async def test_a_running_command_loses_against_an_abort_that_its_target_missed(l
     assert loss.read("west") == "a b"
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 async def test_the_returning_region_is_fenced_first_and_until_its_promotion(loss):
     assert (await loss.planned()).report.target_fence[0]["principal"] == "User:shop"
     assert FENCE.isdisjoint(await loss.acls("east"))
@@ -157,6 +155,7 @@ def test_an_abort_needs_no_address_of_the_target(monkeypatch):
     assert "restart the clients in west" in done.output
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("is_aborted", [False, True])
 async def test_no_command_promotes_behind_a_source_that_may_abort_alone(mirrors, is_aborted):
     async def without_source():
@@ -183,7 +182,7 @@ async def test_no_command_promotes_behind_a_source_that_may_abort_alone(mirrors,
     assert command.report.promoted
 
 
-@pytest.mark.long_except("linked-False", "direct-True")
+@pytest.mark.long_except("direct-True")
 @pytest.mark.parametrize("is_aborted", [False, True])
 async def test_a_forced_promotion_lifts_the_fence_before_the_mirror_back_runs(loss, is_aborted):
     await killed_after(loss, "east/mirror/cutover")
@@ -213,7 +212,7 @@ async def test_a_topic_that_both_regions_have_promoted_is_at_risk(loss):
     assert "promoted in both" in (await loss.readiness())["topics"][0]["reason"]
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 async def test_a_new_loss_needs_new_choices(loss):
     consent = {"accept_warnings": True, "delete_missing_keys": True}
     await killed_after(loss, "east/mirror/promote", stranded_topics=["t=skip"], **consent)
@@ -238,7 +237,7 @@ async def test_the_proof_counts_a_stray_write_that_a_group_reads_twice(loss):
     assert dict(report.proof.duplicates["billing"]) == {"planned": 1, "actual": 1}
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 async def test_a_take_back_reports_that_what_it_lacks_is_unknown(protected):
     loss = protected
     await loss.restart()

@@ -150,6 +150,7 @@ class CountingLog(MemoryLog):
             self.open_count -= is_counted
 
 
+@pytest.mark.long
 async def test_a_node_with_all_modules_follows_its_settings_once_and_no_call_rereads_them():
     async with World(["east", "west"], rare=Timers.ALL) as world:
         east, logs = world["east"], []

@@ -36,6 +36,7 @@ async def pause_and_resume(mirror, topic, source="a"):
         await mirror.rule_store.save([rule])
 
 
+@pytest.mark.long
 async def test_each_partition_goes_to_a_process_whose_file_selects_it(processes):
     a, b = Cluster("x", "y", "both", partitions=4), Cluster()
     write(a, "1")
@@ -48,6 +49,7 @@ async def test_each_partition_goes_to_a_process_whose_file_selects_it(processes)
     assert [copied(b, f"A.{topic}") for topic in ("x", "y", "both")] == [["1"] * 4] * 3
 
 
+@pytest.mark.long
 async def test_a_rolling_change_of_the_file_loses_and_repeats_nothing(processes):
     a, b = Cluster("kept", "added", "dropped", partitions=4), Cluster()
     group = [processes.start(a, b, "topics = kept, dropped") for _ in range(2)]
@@ -66,6 +68,7 @@ async def test_a_rolling_change_of_the_file_loses_and_repeats_nothing(processes)
     assert copied(b, "A.dropped") == ["0 1"] * 4
 
 
+@pytest.mark.long_except("A.bootstrap.servers = elsewhere:1-source brokers")
 @pytest.mark.parametrize(
     ("lines", "difference"),
     [
@@ -88,6 +91,7 @@ async def test_of_conflicting_files_the_longest_running_counts(processes, lines,
     assert (owned(senior), b.user_topics(), copied(b, "A.x")) == ({"x": 4}, {"A.x"}, ["1"] * 4)
 
 
+@pytest.mark.long
 async def test_a_process_does_not_report_the_rules_of_another_source(processes):
     a, c, b = Cluster("x"), Cluster("y"), Cluster()
     from_a, from_c = processes.start(a, b), processes.start(c, b, aliases=("C", "B"))
@@ -98,6 +102,7 @@ async def test_a_process_does_not_report_the_rules_of_another_source(processes):
     assert await processes.states(from_c) == {"y": "up"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("paused", ["private", ".*"])
 async def test_a_pause_that_has_ended_does_not_outlive_the_file(processes, paused):
     a, b = Cluster("private", "public"), Cluster()

@@ -658,7 +658,7 @@ async def test_an_election_that_loses_nothing_fails_nothing(
     assert await node.write(1, "e") == [8]
 
 
-@pytest.mark.long_except("0", "1", "2", "3")
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(12))
 async def test_nothing_is_committed_twice_or_behind_a_successors_back(broker, seed):
     """Two nodes take partitions from each other and never notice, while requests get lost."""

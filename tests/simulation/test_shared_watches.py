@@ -192,6 +192,7 @@ async def test_a_resumed_fleet_is_not_told_of_each_others_entities(monkeypatch, 
     assert len(fleet.readers) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("reads_before", [0, 15, 30, 45])
 @simulated
 async def test_compaction_that_overtakes_a_census_hides_no_removal(monkeypatch, reads_before):
@@ -316,6 +317,7 @@ async def test_a_watch_that_joins_during_a_fetch_gets_what_nobody_else_wanted(mo
     assert newcomer.table.keys() == {*jobs}
 
 
+@pytest.mark.long
 @simulated
 async def test_a_newcomer_that_waits_for_a_silent_node_delays_nobody(monkeypatch):
     fleet = await Fleet(monkeypatch).start()
@@ -370,6 +372,7 @@ async def test_a_crowd_learns_the_ends_in_a_few_turns_of_the_event_loop(monkeypa
     assert loop.steps - steps_before < 50
 
 
+@pytest.mark.long
 @simulated
 async def test_as_many_watches_as_0_4_0_served_may_fill_their_tables_from_lists(monkeypatch):
     fleet = await Fleet(monkeypatch).start()

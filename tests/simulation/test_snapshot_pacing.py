@@ -58,6 +58,7 @@ async def region():
     return region
 
 
+@pytest.mark.long
 async def test_scattered_changes_cost_at_most_twice_their_log(region):
     snapshot_count = 0
     for _ in range(60):

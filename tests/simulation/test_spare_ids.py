@@ -295,6 +295,7 @@ async def test_a_commit_that_is_superseded_before_its_answer_stays_possible(brok
     assert await committed(broker) == "ab"
 
 
+@pytest.mark.long
 async def test_used_spare_ids_do_not_make_a_writer_wait_for_strangers(broker):
     async def send(address, request, lane):
         await pause_s(0.1 if type(request).__name__ == "DescribeProducers" else 0.01)
@@ -327,6 +328,7 @@ async def test_the_audit_log_goes_on(broker):
         assert await audit.write_act(node, "west", 0, {}, None) == number
 
 
+@pytest.mark.long_except("1")
 @pytest.mark.parametrize("seed", range(2))
 async def test_rivals_count_without_a_gap_or_a_repeat(broker, seed):
     """Each reads the count only when it opens its writer, so a zombie's commit would show."""

@@ -34,6 +34,7 @@ def gauge(monitor):
     return {sample.labels["partition"]: sample.value for sample in family.samples}
 
 
+@pytest.mark.long
 @simulated
 async def test_a_transaction_that_stays_open_degrades_health_until_it_ends():
     federation, cluster, monitor = await monitored()
@@ -72,7 +73,7 @@ async def test_a_refusal_blames_no_transaction_that_only_one_check_has_seen():
     assert "an open transaction has held back" in monitor.cause(1)
 
 
-@pytest.mark.long_except("9-False", "30-True")
+@pytest.mark.long
 @pytest.mark.parametrize(("open_s", "is_degraded"), [(3, False), (9, False), (30, True)])
 @simulated
 async def test_overlapping_transactions_count_by_their_age(open_s, is_degraded):
@@ -88,6 +89,7 @@ async def test_overlapping_transactions_count_by_their_age(open_s, is_degraded):
     assert any(alarms) == alarms[-1] == is_degraded
 
 
+@pytest.mark.long
 @simulated
 async def test_a_check_that_fails_or_hangs_is_not_shown_as_fine():
     federation, cluster, monitor = await monitored()
@@ -115,6 +117,7 @@ async def test_a_check_that_fails_or_hangs_is_not_shown_as_fine():
     assert state_health(monitor)[1].endswith("(Kafka does not answer): 0, 1")
 
 
+@pytest.mark.long
 @simulated
 async def test_an_origin_that_has_fallen_silent_is_down_in_all_other_regions():
     line = await converged(["ab", "bc"])
@@ -135,6 +138,7 @@ async def test_an_origin_that_has_fallen_silent_is_down_in_all_other_regions():
     assert [line[name].origin("a")["state"] for name in "bc"] == ["up", "up"]
 
 
+@pytest.mark.long
 @simulated
 async def test_a_distant_region_that_rejoins_is_reached_by_gossip_again():
     line = await converged(["ab", "bc"])
@@ -155,6 +159,7 @@ async def test_a_distant_region_that_rejoins_is_reached_by_gossip_again():
         assert line["b"].node.exchange.directory.entries["a"].neighbours == ("b",)
 
 
+@pytest.mark.long
 @simulated
 async def test_a_node_without_partitions_also_sees_the_route_to_a_distant_region():
     line = await federate(["ab", "bc"])

@@ -125,6 +125,7 @@ async def test_a_single_record_that_another_node_has_consumed_is_not_taken_for_a
             assert counts(ams)[0] == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("topic", [STATE, MERGED])
 async def test_a_partition_without_a_leader_holds_up_no_other_regions_changes(topic):
     async with running("ams", "iad") as world:
@@ -177,6 +178,7 @@ async def test_a_partition_whose_verdicts_are_not_durable_is_published_later():
         assert published(ams)[0] > 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("writer_count", [1, 2])
 async def test_longer_rounds_are_fewer_even_if_both_regions_write(writer_count):
     rounds = Counter()
@@ -197,6 +199,7 @@ async def test_longer_rounds_are_fewer_even_if_both_regions_write(writer_count):
     assert rounds[250] < rounds[35] / 3
 
 
+@pytest.mark.long_except("250")
 @pytest.mark.parametrize("round_ms", [0, 250])
 async def test_writers_expiry_and_health_do_not_wait_for_a_round(round_ms):
     async with running("ams", round_ms=round_ms) as world, world["ams"].client() as dwcp:

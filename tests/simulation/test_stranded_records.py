@@ -32,7 +32,7 @@ async def wait_for_consumers(loss, *writes, **fields):
     loss.regions.west.groups_with_members.clear()
 
 
-@pytest.mark.long_except("linked-replay-*-True", "direct-skip-*-False")
+@pytest.mark.long_except("direct-skip--False")
 @pytest.mark.parametrize("transactions", [True, False])
 @pytest.mark.parametrize(("choice", "appended"), [("replay", " S X Y"), ("skip", "")])
 async def test_a_stray_write_is_a_stranded_record(loss, choice, appended, transactions, tmp_path):
@@ -53,7 +53,7 @@ async def test_a_stray_write_is_a_stranded_record(loss, choice, appended, transa
     assert await loss.verdict() == "ready"
 
 
-@pytest.mark.long_except("direct-replay-*", "direct-skip-*")
+@pytest.mark.long_except("direct-replay-w=stray x=stray y=late")
 @pytest.mark.parametrize(
     ("choice", "table"), [("replay", "w=stray x=stray y=late"), ("skip", "x=old y=late")]
 )
@@ -69,7 +69,7 @@ async def test_stray_writes_leave_equal_tables(loss, choice, table):
     assert await loss.verdict() == "ready"
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 async def test_a_stray_write_needs_a_choice_like_any_stranded_record(loss):
     await loss.begin("a", billing=1)
     await loss.lose("", "b")
@@ -105,7 +105,7 @@ async def test_one_command_replays_one_topic_of_a_group_and_skips_another(loss):
     assert loss.kafka["east"].unread("billing", "resent") == {0: {}}
 
 
-@pytest.mark.long_except("direct-*")
+@pytest.mark.long_except("direct-named0-1")
 @pytest.mark.parametrize(("named", "last"), [([], "1"), (["*-changelog=replay"], "2")])
 async def test_a_changelog_is_skipped_unless_it_is_named(loss, named, last):
     changelog = "billing-counts-changelog"
@@ -120,7 +120,7 @@ async def test_a_changelog_is_skipped_unless_it_is_named(loss, named, last):
     assert loss.regions.east.values(changelog).endswith(last)
 
 
-@pytest.mark.long_except("direct-merge-*")
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("choice", "appended"), [("replay", "17=placed 18=placed"), ("merge", "18=placed")]
 )
@@ -141,7 +141,7 @@ async def lose_for_long(loss, away):
     await pause_s(40)
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 async def test_new_keys_of_a_long_outage_are_no_difference(loss):
     await loss.begin("x=old", SHORT_LIVED)
     await lose_for_long(loss, "y=new z=new")
@@ -153,7 +153,7 @@ async def test_new_keys_of_a_long_outage_are_no_difference(loss):
     assert await loss.verdict() == "ready"
 
 
-@pytest.mark.long_except("linked-True", "direct-False")
+@pytest.mark.long
 @pytest.mark.parametrize("commit", [True, False])
 async def test_the_survivors_transactions_are_not_taken_for_expired_tombstones(loss, commit):
     def transact():
@@ -170,7 +170,7 @@ async def test_the_survivors_transactions_are_not_taken_for_expired_tombstones(l
     assert await loss.verdict() == "ready"
 
 
-@pytest.mark.long_except("direct-x=")
+@pytest.mark.long
 @pytest.mark.parametrize("stranded", ["x=", "x= z=lost"])
 async def test_a_key_whose_stranded_tombstone_has_expired_is_named(loss, stranded):
     await loss.begin("x=old y=old", SHORT_LIVED)
@@ -183,7 +183,7 @@ async def test_a_key_whose_stranded_tombstone_has_expired_is_named(loss, strande
     assert await loss.verdict() == "at risk"
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 async def test_a_key_stays_deleted_after_its_tombstone_has_expired(loss):
     await loss.begin("x=old y=old z=old", SHORT_LIVED)
     for deleted, table in (("x= w=1", "w=1 y=old z=old"), ("y= w=2", "w=2 z=old")):
@@ -211,7 +211,7 @@ async def test_a_key_that_was_never_mirrored_is_not_deleted(loss):
     assert await loss.verdict() == "at risk"
 
 
-@pytest.mark.long_except("linked")
+@pytest.mark.long
 async def test_tables_that_differ_unforeseen_are_not_ready_until_that_is_accepted(loss):
     await loss.begin("x=old y=old", COMPACTED)
     await loss.lose("", "z=away", meanwhile=partial(loss.regions.east.truncate, "t", 0, 1))
@@ -224,7 +224,7 @@ async def test_tables_that_differ_unforeseen_are_not_ready_until_that_is_accepte
     assert await loss.verdict() == "ready"
 
 
-@pytest.mark.long_except("linked-settings0-*", "direct-settings1-*")
+@pytest.mark.long
 @pytest.mark.parametrize(("settings", "compared"), [({}, (4, 0)), (COMPACTED, (0, 5))])
 async def test_verify_compares_the_outage_and_the_replay(loss, settings, compared):
     await loss.begin("a", settings, billing=1)
@@ -257,7 +257,7 @@ async def test_it_waits_for_the_transaction_of_a_dead_producer(loss):
     assert (command.report.ok, command.report.stranded.records) == (True, 1)
 
 
-@pytest.mark.long_except("direct-*")
+@pytest.mark.long
 @pytest.mark.parametrize(("shared", "partition"), [("", 0), ("a", 1)])
 async def test_a_stray_write_in_an_empty_or_new_partition_is_stranded(loss, shared, partition):
     await loss.begin(shared, billing=0)
@@ -341,7 +341,7 @@ async def create_in_outage(loss, settings):
     await pause_s(10)
 
 
-@pytest.mark.long_except("direct-*")
+@pytest.mark.long
 @pytest.mark.parametrize(("topic", "partition"), [("t", 1), ("new", 0)])
 async def test_the_proof_covers_tables_from_the_outage(loss, topic, partition):
     await create_in_outage(loss, COMPACTED)
@@ -376,7 +376,7 @@ async def test_a_topic_from_the_outage_is_fenced_and_its_stray_writes_are_replay
     assert await loss.verdict() == "ready"
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 async def test_a_stray_write_in_a_topic_that_was_lost_is_replayed(loss):
     loss.kafka["east"].create("kept", 1, {})
     loss.kafka["east"].write("kept", [(b"key", b"value")])
@@ -390,7 +390,7 @@ async def test_a_stray_write_in_a_topic_that_was_lost_is_replayed(loss):
     assert await loss.verdict() == "ready"
 
 
-@pytest.mark.long_except("linked")
+@pytest.mark.long
 async def test_nothing_is_appended_while_a_forgotten_producer_writes(loss):
     async def produce():
         while True:
@@ -416,7 +416,7 @@ async def test_nothing_is_appended_while_a_forgotten_producer_writes(loss):
     assert await loss.verdict() == "ready"
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 async def test_a_survivor_that_is_lost_before_the_replay_becomes_a_standby_by_force(loss):
     await loss.begin("a", billing=1)
     await loss.lose("S", "b")
@@ -434,7 +434,7 @@ async def test_a_survivor_that_is_lost_before_the_replay_becomes_a_standby_by_fo
     assert (loss.read("east", "billing"), loss.read("west")) == ("S b c", "a b c")
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 async def test_duplicates_that_the_plan_announced_are_reported_as_planned(loss):
     await loss.begin("a b", billing=1)
     await loss.lose("S T", "c")

@@ -58,7 +58,7 @@ def commit_without_joining(east):
     return "billing"
 
 
-@pytest.mark.long_except("linked-start*", "direct-restart*", "both files-commit*")
+@pytest.mark.long_except("direct-restart_the_consumers")
 @pytest.mark.parametrize(
     "consume", [start_a_new_group, restart_the_consumers, commit_without_joining]
 )
@@ -81,6 +81,7 @@ async def test_it_fails_until_the_group_is_synced(failed_over, consume):
     assert (await outward(*regions.nodes))["verdict"] == "ready"
 
 
+@pytest.mark.long
 async def test_a_group_that_goes_on_at_its_new_home_is_no_stray(failed_over):
     for word in "cd":
         failed_over.write(word)
@@ -90,7 +91,7 @@ async def test_a_group_that_goes_on_at_its_new_home_is_no_stray(failed_over):
         assert (await outward(*failed_over.nodes))["verdict"] == "ready"
 
 
-@pytest.mark.long_except("linked-False", "direct-True")
+@pytest.mark.long_except("direct-True")
 @pytest.mark.parametrize("is_slow", [False, True])
 async def test_groups_that_cannot_be_read_are_unknown(failed_over, is_slow):
     async def fail(*_):
@@ -105,12 +106,14 @@ async def test_groups_that_cannot_be_read_are_unknown(failed_over, is_slow):
     assert not (await drill(failed_over))["ok"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("failed_over", ["linked"], indirect=True)
 async def test_the_source_alone_does_not_vouch_for_groups_with_another_home(failed_over):
     start_a_new_group(failed_over.east)
     assert (await outward(failed_over.source))["verdict"] == "unknown"
 
 
+@pytest.mark.long
 async def test_a_rule_that_only_the_standby_has_is_not_ready(regions):
     regions.east.group_offsets |= {"billing": {SOURCE: 1}, "unselected": {SOURCE: 1}}
     regions.target.homes.learn(Home("bill*", "east"))

@@ -65,6 +65,7 @@ async def test_a_bug_in_forecasts_degrades_only_that_module_of_that_node(method)
         assert await check(node) == 0
 
 
+@pytest.mark.long_except("_take")
 @pytest.mark.parametrize("method", ["_take", "_topics"])
 async def test_keys_are_followed_again_after_a_bug(tmp_path, method):
     settings = SMALL | encrypted(tmp_path, "patients")
@@ -116,6 +117,7 @@ async def test_a_vital_task_does_not_end_without_its_node(error):
         assert node.error
 
 
+@pytest.mark.long
 async def test_tasks_work_again_soon_after_an_outage_of_kafka():
     async with World(["east"], settings={"state": SMALL["state"]}) as world:
         await world.start()

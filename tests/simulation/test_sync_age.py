@@ -79,6 +79,7 @@ def counting(regions):
         yield counts
 
 
+@pytest.mark.long
 @either_route
 async def test_a_group_is_followed_from_its_first_commit_on(regions, is_direct):
     regions.east.groups_with_members.add("billing")
@@ -88,6 +89,7 @@ async def test_a_group_is_followed_from_its_first_commit_on(regions, is_direct):
             assert await age_s(regions, "billing") <= AGE_S
 
 
+@pytest.mark.long
 @either_route
 async def test_a_reader_of_a_backlog_is_followed_without_members_or_new_records(regions, is_direct):
     async with syncing(regions, is_direct=is_direct):
@@ -104,6 +106,7 @@ async def test_a_reader_of_a_backlog_is_followed_without_members_or_new_records(
             await pause_s(5 - AGE_S)
 
 
+@pytest.mark.long
 async def test_a_long_link_adds_only_its_delay(mirrors):
     mirrors.world.delay_ms = 150
     mirrors.east.create(TopicSpec("t", 1))
@@ -115,6 +118,7 @@ async def test_a_long_link_adds_only_its_delay(mirrors):
             assert await age_s(mirrors, "billing") <= AGE_S + 0.15
 
 
+@pytest.mark.long
 async def test_groups_are_followed_by_whichever_nodes_share_them(regions):
     regions.east.grow("t", 2)
     regions.world["east"].node_count = 2
@@ -146,6 +150,7 @@ async def test_a_home_of_an_older_release_is_followed_at_its_own_pace(regions, m
     assert AGE_S < max(ages_s) <= 1.5 + AGE_S
 
 
+@pytest.mark.long
 async def test_a_home_with_a_slow_kafka_answers_from_its_last_poll(regions):
     async def hold(call):
         if call.name == "groups.commits_of":
@@ -187,6 +192,7 @@ async def test_a_group_that_is_ahead_follows_the_copy_and_is_behind_only_if_that
         assert sync.not_synced() == []
 
 
+@pytest.mark.long
 @either_route
 async def test_idle_groups_cost_no_more_than_polling(regions, is_direct):
     regions.east.create(TopicSpec("unread", 1))
@@ -203,6 +209,7 @@ async def test_idle_groups_cost_no_more_than_polling(regions, is_direct):
     assert counts <= Counter({request: 4 * count for request, count in IDLE_ROUND.items()})
 
 
+@pytest.mark.long
 async def test_many_moving_groups_have_a_bounded_cost(regions):
     regions.east.group_offsets |= {group: {SOURCE: 1} for group in GROUPS}
     regions.east.groups_with_members.update(GROUPS)
@@ -218,6 +225,7 @@ async def test_many_moving_groups_have_a_bounded_cost(regions):
     assert counts["groups.commit"] <= counts["queries"] * len(GROUPS)
 
 
+@pytest.mark.long
 async def test_a_home_that_falls_silent_is_unknown_after_one_unanswered_query(regions):
     async def never_answer(*_):
         await asyncio.Event().wait()

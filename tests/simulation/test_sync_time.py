@@ -23,6 +23,7 @@ async def seconds_of(call):
     return time.monotonic() - began_s
 
 
+@pytest.mark.long_except("older")
 @pytest.mark.parametrize("peer", ["current", "older"])
 async def test_a_sync_waits_for_no_heartbeat_and_no_other_region(peer, monkeypatch):
     if peer == "older":

@@ -27,6 +27,7 @@ async def pair():
         yield east, west
 
 
+@pytest.mark.long
 async def test_the_later_record_wins_and_within_a_partition_the_next(pair):
     east, west = pair
     east.produce("backlog", {"n": 1}, age_ms=HOUR_MS)
@@ -107,6 +108,7 @@ async def test_rows_keep_compatible_schemas_and_a_misfit_holds_up_no_other(pair)
     assert not east.troubles()
 
 
+@pytest.mark.long
 async def test_a_region_without_the_topic_reads():
     async with sites("east", "west", settings={"state": {"tables": [TOPIC]}}) as (east, west):
         east.create()

@@ -71,6 +71,7 @@ async def test_it_counts_from_its_first_answer_on_all_nodes_and_after_restarts(n
                 await east.get(f"vm-{number}", max_staleness_s=3, on_stale="fail")
 
 
+@pytest.mark.long
 async def test_tombstones_wait_for_it_until_it_is_taken_out(monkeypatch):
     awaited = []
     monkeypatch.setattr(PartitionState, "collect", lambda _, __, regions: awaited.append(regions))

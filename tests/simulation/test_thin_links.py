@@ -74,7 +74,7 @@ class ThinMirror:
         )
 
 
-@pytest.mark.long_except("*-64000", "linked link-1000000")
+@pytest.mark.long
 @pytest.mark.parametrize("rate", [64_000, 1_000_000])
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_backlog_fills_the_link_beside_a_quiet_topic_and_status_says_so(
@@ -92,7 +92,7 @@ async def test_a_backlog_fills_the_link_beside_a_quiet_topic_and_status_says_so(
     assert (row["state"], row["reason"]) == ("up", "")
 
 
-@pytest.mark.long_except("direct source", "linked link", "linked target")
+@pytest.mark.long_except("direct source")
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_record_that_outlasts_every_timeout_crosses_once(sessions, route):
     assert (await ThinMirror(sessions, route).copy([5_000_000], 64_000)).share >= 0.85
@@ -106,7 +106,7 @@ async def test_batches_of_uneven_size_are_not_fetched_twice(sessions, partitions
     assert copy.share >= 0.85
 
 
-@pytest.mark.long_except("linked link")
+@pytest.mark.long
 @pytest.mark.parametrize("route", ["direct source", "linked link", "direct target"])
 async def test_rounds_follow_a_link_that_slows_down_and_recovers(sessions, route):
     mirror, sizes = ThinMirror(sessions, route), [50_000] * 150
@@ -117,6 +117,7 @@ async def test_rounds_follow_a_link_that_slows_down_and_recovers(sessions, route
     assert (await mirror.copy(sizes, FAST)).took_s < 2
 
 
+@pytest.mark.long
 async def test_a_rate_limit_is_kept_from_the_first_round_on(sessions):
     copy = await ThinMirror(sessions, "linked link", limit_mib_s=0.25).copy([16_384] * 320, FAST)
 
@@ -125,7 +126,7 @@ async def test_a_rate_limit_is_kept_from_the_first_round_on(sessions):
     assert not any(row["cause"] for row in copy.rows)
 
 
-@pytest.mark.long_except("200000")
+@pytest.mark.long
 @pytest.mark.parametrize("size", [8_000, 200_000])
 async def test_commits_that_become_slow_are_not_taken_for_a_thin_link(sessions, size):
     mirror = ThinMirror(sessions, "direct target")
@@ -194,6 +195,7 @@ def distant_mirror(regions):
     return mirror
 
 
+@pytest.mark.long
 async def test_a_backlog_takes_more_connections_where_loss_limits_each(sessions):
     mirror = distant_mirror(sessions)
     mirror.line.connection_bytes_per_s = 500_000
@@ -204,6 +206,7 @@ async def test_a_backlog_takes_more_connections_where_loss_limits_each(sessions)
     assert copy.quiet_s <= 3
 
 
+@pytest.mark.long_except("250000-1000000000.0")
 @pytest.mark.parametrize(("rate", "connection_rate"), [(2_000_000, math.inf), (250_000, FAST)])
 async def test_a_backlog_keeps_two_connections_without_loss_or_on_a_thin_link(
     sessions, rate, connection_rate

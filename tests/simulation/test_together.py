@@ -19,6 +19,7 @@ def test_all_promises_are_kept(seed):
     assert (+report.judged).keys() >= JUDGED
 
 
+@pytest.mark.long
 def test_without_faults_the_guest_arrives_even_behind_balancers(monkeypatch):
     start = Run._start
 

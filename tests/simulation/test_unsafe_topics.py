@@ -35,6 +35,7 @@ async def problems_of(region):
     return {row["cause"].split()[0]: row for row in status["problems"]}
 
 
+@pytest.mark.long
 async def test_new_topics_inherit_no_limit(east):
     east.cluster.default_settings |= SMALL_DEFAULTS
     await east.start()
@@ -48,6 +49,7 @@ async def test_new_topics_inherit_no_limit(east):
     assert await problems_of(east) == {}
 
 
+@pytest.mark.long
 async def test_existing_topics_get_a_warning_and_its_command_once_a_default_is_unsafe(east):
     cluster, names = east.cluster, {topics.STATE, topics.AUDIT, topics.KEYS}
     cluster.default_settings |= KAFKA_DEFAULTS

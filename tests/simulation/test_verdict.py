@@ -112,6 +112,7 @@ def stuck_receiver(world):
     released.set()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", [one_way_cut, blocked_port, silent_kafka, stuck_receiver])
 async def test_both_ends_show_a_fault_until_it_is_repaired(fault):
     async with new_world() as world:
@@ -127,6 +128,7 @@ async def test_both_ends_show_a_fault_until_it_is_repaired(fault):
         await becomes_healthy(world)
 
 
+@pytest.mark.long
 async def test_both_ends_name_the_partitions_of_a_node_that_is_not_reached():
     async with new_world() as world:
         world["west"].node_count = 2
@@ -180,6 +182,7 @@ async def test_a_slow_mirror_is_too_old_at_both_ends_unless_it_is_paused():
         await becomes_healthy(world)
 
 
+@pytest.mark.long
 async def test_a_first_copy_is_a_warning_but_a_later_backlog_is_not():
     async with new_world(mirror=ON) as world:
         east, west = world
@@ -205,6 +208,7 @@ async def test_a_first_copy_is_a_warning_but_a_later_backlog_is_not():
         assert len(unhealthy(*world)) == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "kinds", [{"peer_behind", "state_too_old"}, {"log_too_old", "topic_too_old"}], ids=min
 )
@@ -278,7 +282,7 @@ async def restart(region):
     await pause_s(3)
 
 
-@pytest.mark.long_except("recreated-True", "cut-False")
+@pytest.mark.long_except("cut-False")
 @pytest.mark.parametrize("is_seen", [True, False])
 @pytest.mark.parametrize("loss", ["recreated", "cut"])
 async def test_a_restart_does_not_hide_lost_settings(loss, is_seen):
@@ -309,6 +313,7 @@ async def test_a_restart_does_not_hide_lost_settings(loss, is_seen):
         assert not unhealthy(west)
 
 
+@pytest.mark.long
 async def test_a_doubt_or_a_bug_in_a_reporter_fails_the_check_and_nothing_else():
     doubt = Problem("state", ProblemKind.NOT_CHECKED, Severity.UNKNOWN, "not read yet")
     async with World(["west"], settings=LEAN) as world:

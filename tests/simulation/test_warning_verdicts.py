@@ -139,7 +139,7 @@ async def warnings_after_a_while(regions):
     return [text.partition(":")[0] for text in row_in(regions.target)["warnings"]]
 
 
-@pytest.mark.long_except("*-linked", "UnreplicatedRecords-direct", "TargetTrimmed-direct")
+@pytest.mark.long_except("UnreplicatedRecords-direct")
 @either_route
 @pytest.mark.parametrize("cause", [*LAST_BLOCK, Cause.NOT_CHECKED])
 async def test_each_warning_has_one_verdict(regions, is_direct, cause):
@@ -163,12 +163,7 @@ async def test_each_warning_has_one_verdict(regions, is_direct, cause):
         assert accepted["ok"], accepted
 
 
-@pytest.mark.long_except(
-    "ForeignRecords-linked",
-    "NotChecked-linked",
-    "DeletesMayBeMissing-direct",
-    "UnreplicatedRecords-direct",
-)
+@pytest.mark.long
 @either_route
 @pytest.mark.parametrize("cause", WARNINGS)
 async def test_no_warning_blocks_a_forced_promotion_or_failover(regions, is_direct, cause):

@@ -207,6 +207,7 @@ async def test_only_what_cannot_be_read_is_skipped(site: MemoryRegion) -> None:
         await skip_record(site.log, partition, offset)
 
 
+@pytest.mark.long
 async def test_nodes_behind_a_load_balancer_build_on_each_other_s_documents() -> None:
     text = "x" * 500
     shares = [range(number, PARTITION_COUNT, 5) for number in range(5)]

@@ -30,6 +30,7 @@ async def replace_topic(regions, words):
     await regions.restart()
 
 
+@pytest.mark.long_except("3")
 @pytest.mark.parametrize("start_offset", [0, 2, 3])
 async def test_the_same_topic_goes_on_whatever_retention_has_left(old, start_offset):
     await old.stop()
@@ -40,6 +41,7 @@ async def test_the_same_topic_goes_on_whatever_retention_has_left(old, start_off
     assert old.copied() == "a b c d"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("at", "copied"), [("earliest", "v w x y z"), ("latest", "z")])
 async def test_a_recreated_topic_stops_until_an_operator_decides(old, at, copied):
     await replace_topic(old, "v w x y")
@@ -88,6 +90,7 @@ async def test_an_id_from_an_upgrade_is_adopted(old, is_restarted):
     assert (await verify(old))["records"] == 4
 
 
+@pytest.mark.long_except("")
 @pytest.mark.parametrize("words", ["v w x y", ""])
 async def test_an_id_of_another_topic_is_not(old, words):
     del old.east.topic_id
@@ -101,9 +104,7 @@ def set_ids(cluster, *, has_ids):
         del cluster.topic_id
 
 
-@pytest.mark.long_except(
-    "False-False-False", "False-True-True", "True-False-True", "True-True-False"
-)
+@pytest.mark.long
 @pytest.mark.parametrize("transactions", [False, True])
 @pytest.mark.parametrize("is_restarted", [False, True])
 @pytest.mark.parametrize("gains", [False, True])

@@ -11,6 +11,7 @@ from tests.harness.simulated.written_documents import (
 )
 
 
+@pytest.mark.long_except("kills_and_cuts", "kafka_fallback")
 @pytest.mark.parametrize(
     "scenario", [kills_and_cuts, hot_entity, kafka_fallback, backlog, lost_origin]
 )

@@ -42,6 +42,7 @@ async def collect(items, into, note=lambda entity: entity.absence):
         into.append(note(item))
 
 
+@pytest.mark.long_except("evicted-expired")
 @pytest.mark.parametrize(
     ("how", "outcome"),
     [("heard", "expired"), ("evicted", "expired"), ("deleted", "deleted"), ("put", "unmatched")],
@@ -74,6 +75,7 @@ async def test_every_reader_learns_what_became_of_an_unheard_entity(region, how,
     assert await client.get("unknown", with_absence=True) is None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("with_snapshot", [False, True])
 @pytest.mark.parametrize(("how", "outcome"), [("heard", "expired"), ("deleted", "deleted")])
 async def test_a_new_owner_knows_who_was_heard(region, how, outcome, with_snapshot):

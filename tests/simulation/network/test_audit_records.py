@@ -157,6 +157,7 @@ async def test_a_flood_is_counted_and_crowds_out_nobody(guarded):
         assert (len(rows), total(rows)) == (12, 101)
 
 
+@pytest.mark.long
 async def test_those_left_out_are_counted_without_a_further_refusal(guarded):
     for _ in range(30):
         await guarded.post("/keys/rewrap", None, READER)

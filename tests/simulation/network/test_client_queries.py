@@ -63,6 +63,7 @@ async def test_a_query_compares_json_values(dwcp):
         assert await reason(ids(dwcp, where=where)) == "InvalidChange"
 
 
+@pytest.mark.long_except("fake")
 async def test_pages_leave_nothing_out(dwcp):
     names, token = ["vm %41", "vm&1", "vm+1", "vm/..", "vm\uffff", "vm😀"], None
     for name in [*reversed(names), "other"]:
@@ -75,6 +76,7 @@ async def test_pages_leave_nothing_out(dwcp):
     assert await reason(ids(dwcp, page_size=0)) == "InvalidChange"
 
 
+@pytest.mark.long_except("fake")
 async def test_a_lifetime_is_renewed_ends_and_can_be_removed(dwcp):
     assert await reason(dwcp.renew("host", 5)) == "Conflict"
     assert await reason(dwcp.put("host", {}, ttl_s=0)) == "InvalidChange"
@@ -111,6 +113,7 @@ async def test_conditions_and_a_caller_s_own_key(dwcp):
     assert (await dwcp.get("vm", token=token)).document == {"n": 1}
 
 
+@pytest.mark.long_except("fake")
 async def test_a_followed_table_loses_what_stops_matching_or_expires(dwcp):
     for name, host in (("a", "h1"), ("b", "h1"), ("c", "h2")):
         await dwcp.put(name, {"host": host}, type="vm", ttl_s=10 if name == "b" else None)
@@ -124,6 +127,7 @@ async def test_a_followed_table_loses_what_stops_matching_or_expires(dwcp):
         assert await next_table(tables) == []
 
 
+@pytest.mark.long_except("True")
 @pytest.mark.parametrize("has_expired", [False, True])
 async def test_a_followed_table_is_whole_after_a_break(server, monkeypatch, has_expired):
     watches, starts = server.routes.resumable, []
@@ -154,6 +158,7 @@ async def test_a_followed_table_is_whole_after_a_break(server, monkeypatch, has_
         assert ("start" in starts) == has_expired
 
 
+@pytest.mark.long
 async def test_a_resumed_table_names_its_ids(server, monkeypatch):
     watches, name = server.routes.resumable, "é &id=+%"
     monkeypatch.setattr(watches, "open", AsyncMock(wraps=watches.open))
@@ -169,6 +174,7 @@ async def test_a_resumed_table_names_its_ids(server, monkeypatch):
         assert watches.open.call_args.args[-1] == [name]
 
 
+@pytest.mark.long
 async def test_the_live_queries_of_one_client_leave_it_connections(server):
     async with Client(server.url) as dwcp, contextlib.AsyncExitStack() as stack:
         queries = [dwcp.follow(where={"/host": host}) for host in range(120)]

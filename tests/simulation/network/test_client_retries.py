@@ -72,6 +72,7 @@ async def count(dwcp):
     return (await dwcp.get("vm")).document["n"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["hang up", "stall", "bad gateway"])
 async def test_a_write_whose_answer_is_lost_counts_once(proxy, fault):
     proxy.faults = [fault, ""] * 3
@@ -83,6 +84,7 @@ async def test_a_write_whose_answer_is_lost_counts_once(proxy, fault):
         assert not proxy.faults
 
 
+@pytest.mark.long_except("faults0-60-Unreachable", "faults1-60-ModuleOff", "faults2-60-Unreachable")
 @pytest.mark.parametrize(
     ("faults", "retry_s", "reason"),
     [
@@ -124,6 +126,7 @@ async def test_a_forgotten_session_is_replaced_unless_an_answer_was_lost(proxy):
         assert (await dwcp.keys.add("jobs/n", 1)).value == 4
 
 
+@pytest.mark.long
 async def test_keys_are_shared_by_tasks_compared_and_expire(nodes):
     async with Client(nodes[1].url) as dwcp:
         sums = await asyncio.gather(*(dwcp.keys.add("jobs/n", 1) for _ in range(10)))
@@ -139,6 +142,7 @@ async def lead(dwcp, **options):
         return lock.fence
 
 
+@pytest.mark.long
 async def test_a_leader_outlasts_a_silent_node_and_hands_over(proxy, nodes):
     async with Client([proxy.url, nodes[1].url]) as first, Client(nodes[1].url) as second:
         async with first.keys.lock("scheduler", holder="a", ttl_s=6) as lock:
@@ -150,6 +154,7 @@ async def test_a_leader_outlasts_a_silent_node_and_hands_over(proxy, nodes):
         assert await lead(second, wait_s=0) > lock.fence
 
 
+@pytest.mark.long_except("2")
 @pytest.mark.parametrize("ttl_s", [2, 10])
 async def test_both_lock_clients_outlast_a_silent_node(proxy, nodes, ttl_s):
     urls = f"{proxy.url},{nodes[1].url}"
@@ -164,6 +169,7 @@ async def test_both_lock_clients_outlast_a_silent_node(proxy, nodes, ttl_s):
         assert (of_command.lost.is_set(), of_service.lost.is_set()) == (False, False)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("load", ["standbys", "stuck calls"])
 async def test_other_calls_leave_connections_for_renewals(proxy, nodes, load):
     url = nodes[0].url if load == "standbys" else proxy.url
@@ -200,6 +206,7 @@ async def test_a_read_is_retried_at_a_single_address(proxy, fault):
         assert await dwcp.get("vm") is None
 
 
+@pytest.mark.long
 async def test_a_lock_outlasts_a_silent_node_behind_a_proxy(proxy):
     async with Client(proxy.url) as dwcp, dwcp.keys.lock("jobs/n") as lock:
         proxy.faults = ["stall"]
@@ -208,6 +215,7 @@ async def test_a_lock_outlasts_a_silent_node_behind_a_proxy(proxy):
         assert (proxy.faults, lock.lost.is_set()) == ([], False)
 
 
+@pytest.mark.long
 async def test_a_node_slows_the_retries_of_a_crowd_but_not_of_one_client():
     async def refuse(_):
         attempts.append(time.monotonic())

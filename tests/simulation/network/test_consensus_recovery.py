@@ -117,6 +117,9 @@ async def test_a_write_takes_effect_after_a_change_of_scope(server, clients, bef
     assert (await second.get("jobs/a")).value == 4
 
 
+@pytest.mark.long_except(
+    "logs of an older release-regional-local", "logs of an older release-local-regional"
+)
 @pytest.mark.parametrize(("before", "after"), MOVES)
 async def test_a_lease_outlasts_a_change_of_scope_and_fences_rise(server, clients, before, after):
     first, second = clients

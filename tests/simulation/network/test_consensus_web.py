@@ -199,6 +199,7 @@ async def test_a_leaders_error_reaches_the_client_unchanged(nodes: list[WebNode]
     assert (forwarded[0], forwarded) == (400, direct)
 
 
+@pytest.mark.long
 async def test_a_global_key_that_is_not_stored_is_not_acknowledged(nodes: list[WebNode]) -> None:
     nodes[0].region.cluster.leaderless.add((topics.STATE, 0))
 

@@ -138,6 +138,7 @@ async def regions():
         yield east, west
 
 
+@pytest.mark.long
 async def test_a_node_without_state_does_not_change_what_the_overview_says_of_it(regions) -> None:
     east, _ = regions
     overview = await east.nodes[0].read("/overview")

@@ -121,6 +121,7 @@ async def test_details_join_all_nodes_and_a_silent_one_makes_them_unknown(region
     assert (await get_json(west.url, f"/mirror/history?{ORDERS}"))["lag_records"][-1] is None
 
 
+@pytest.mark.long
 async def test_the_figures_of_a_busy_partition_add_up(regions):
     for _ in range(5):
         regions.write("orders", 0, 3)
@@ -130,17 +131,20 @@ async def test_the_figures_of_a_busy_partition_add_up(regions):
         await pause_s(0.7)
 
 
+@pytest.mark.long
 async def test_each_scope_of_readiness_answers_as_described(regions):
     for scope, key in (("node", "groups"), ("region", "topics"), ("views", "views")):
         assert (await get_json(regions.targets[0].url, f"/mirror/readiness?scope={scope}"))[key]
 
 
+@pytest.mark.long
 async def test_a_shortened_list_says_how_much_it_omits(regions):
     for limit, omitted in ((0, 1), (5, 0)):
         readiness = await get_json(regions.source.url, f"/mirror/readiness?limit={limit}")
         assert (readiness["omitted"]["topics"], readiness["omitted"]["groups"]) == (omitted,) * 2
 
 
+@pytest.mark.long
 async def test_no_status_rows_are_built_each_second_without_a_viewer(monkeypatch):
     looks, builds, look = [], [], Console._look
     monkeypatch.setattr(Console, "_look", lambda console: looks.append(look(console)))
@@ -181,6 +185,7 @@ async def test_what_is_left_out_reaches_readiness_and_status_on_every_node(regio
         assert readiness["verdict"] == "at risk"
 
 
+@pytest.mark.long
 async def test_status_names_the_kernel_of_each_node_of_a_region(regions, monkeypatch):
     async def survey(*_, **__):
         older = {"topics": []}

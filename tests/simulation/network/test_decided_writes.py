@@ -73,7 +73,7 @@ async def test_the_loser_of_a_race_appends_nothing(region, monkeypatch, first, s
     assert await dead_letter_count(region) == 0
 
 
-@pytest.mark.long_except("0")
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 async def test_concurrent_random_writes_leave_no_dead_letter(region, seed):
     dice = Random(seed)
@@ -202,6 +202,7 @@ async def test_a_discard_during_a_cut_reaches_an_array_that_arrives_later(region
     assert await region.document("e") == {"s": [2]}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rules", [1, 2])
 async def test_counters_and_sets_go_on_during_a_cut(rules):
     async with WebRegion(rules) as region:

@@ -141,6 +141,7 @@ async def test_each_missing_right_fails_drill_and_readiness(regions, right, caps
     assert await stored(regions.west) == acls(*APPLICATIONS)
 
 
+@pytest.mark.long
 async def test_unknown_rights_are_not_ready_until_a_drill_ignores_them(regions):
     async def verdict():
         await pause_s(36)
@@ -151,6 +152,7 @@ async def test_unknown_rights_are_not_ready_until_a_drill_ignores_them(regions):
     assert ((await drill(regions, ignore=["User:*"]))["ok"], await verdict()) == (True, "ready")
 
 
+@pytest.mark.long
 async def test_a_direction_without_a_mirror_is_refused(regions):
     with pytest.raises(NodeError, match="standby for none"):
         await drill(regions, source="west", target="east", url=regions.source.url)

@@ -69,6 +69,7 @@ def ignored_dry_runs(route, operation, body):
             yield name, {}, body | {name: value}
 
 
+@pytest.mark.long
 async def test_every_write_refuses_a_dry_run_that_it_would_ignore(api):
     accepted = []
     for method, route, operation in write_operations():

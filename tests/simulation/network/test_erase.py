@@ -66,6 +66,7 @@ def without_erase(body, name):
     return name != "erase" and object.__getattribute__(body, name)
 
 
+@pytest.mark.long
 async def test_a_region_that_left_is_waited_for_and_one_that_was_evicted_is_not():
     peers = ("linked", "left", "evicted")
     async with web_world(["eu", *peers], edges=[("eu", peer) for peer in peers]) as world:

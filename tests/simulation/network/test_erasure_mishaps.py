@@ -45,6 +45,7 @@ def held_text(region):
     return str(entity_record(entities[ANN], {})) if ANN in entities else ""
 
 
+@pytest.mark.long
 @both_rules
 async def test_the_document_that_patches_build_on_is_erased(rules):
     async with regions("ab", rules) as world:
@@ -65,6 +66,7 @@ async def test_the_document_that_patches_build_on_is_erased(rules):
             assert region.count(topics.DEADLETTER) == 0
 
 
+@pytest.mark.long
 async def test_so_is_that_of_an_evicted_region():
     async with regions("ab") as world:
         a, b = world
@@ -117,6 +119,7 @@ async def write_often(region, count=150):
         await region.produce({"entity": entity, "document": {}})
 
 
+@pytest.mark.long
 async def test_writes_to_a_recreated_log_are_not_taken_for_those_before_an_erasure():
     async with regions("ab") as world:
         a, b = world
@@ -143,6 +146,7 @@ def sweeps_held_in(name):
         yield
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("is_offset_used_again", [False, True])
 async def test_a_write_of_the_log_before_it_was_recreated_is_erased(is_offset_used_again):
     async with regions("ab") as world:
@@ -165,6 +169,7 @@ async def test_a_write_of_the_log_before_it_was_recreated_is_erased(is_offset_us
         assert await documents(world) == [None, None]
 
 
+@pytest.mark.long
 async def test_a_new_write_outlasts_the_loss_of_its_log_while_the_request_is_open():
     async with regions("ab") as world:
         a, b = world
@@ -223,6 +228,7 @@ async def test_an_erasure_is_repeated_where_a_log_has_lost_its_deletes(rules):
         assert await documents(world, f"{ANN}/visit") == [NEW]
 
 
+@pytest.mark.long
 async def test_a_silent_region_s_writes_go_from_the_partitions_of_all_nodes():
     async with regions("ab", node_count=2) as world:
         a, b = world
@@ -274,6 +280,7 @@ async def test_keys_outlast_the_manual_s_deletion_of_old_consensus_entries(monke
         assert (await erase(a.node, ANN))[0] == 0
 
 
+@pytest.mark.long
 async def test_a_node_without_the_master_key_does_not_confirm_for_one_that_has_it(tmp_path):
     async with regions("ac", **encrypted(tmp_path, "patients")) as world:
         a, c = world
@@ -315,6 +322,7 @@ async def test_a_service_loses_the_keys_where_no_node_has_the_master_key(tmp_pat
         assert await decrypted() is None
 
 
+@pytest.mark.long
 async def test_a_consensus_log_that_begins_after_an_erasure_keeps_its_keys(monkeypatch):
     async def sweep_slowly(*arguments):
         await asyncio.sleep(9)
@@ -334,6 +342,7 @@ async def test_a_consensus_log_that_begins_after_an_erasure_keeps_its_keys(monke
         assert (await a.node.read(f"/kv/{ANN}"))["value"] == 2
 
 
+@pytest.mark.long
 @both_rules
 @pytest.mark.parametrize(
     "late_change", [{"document": OLD}, pytest.param({"document": None}, marks=LONG)]
@@ -354,6 +363,7 @@ async def test_a_new_write_outlasts_a_stale_one_that_its_region_never_gets(rules
         assert await documents(world) == [NEW, None, NEW]
 
 
+@pytest.mark.long
 async def test_it_does_in_the_late_region_too_but_yields_to_a_later_new_write():
     async with regions("abc", residency={"key_spaces": {"patients": ["b"]}}) as world:
         a, b, c = world

@@ -45,6 +45,7 @@ async def warnings(region):
     return [one["cause"] for one in problems if one["kind"] == "erasure_unconfirmed"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "restriction",
     [
@@ -67,6 +68,7 @@ async def test_a_region_that_gets_no_deletes_erases_and_is_searched(restriction)
         assert ANN not in str(world.events)
 
 
+@pytest.mark.long
 @both_rules
 async def test_a_region_that_returns_during_the_wait_loses_its_writes_and_keys(tmp_path, rules):
     async with regions("ab", rules, **encrypted(tmp_path, "patients")) as world:
@@ -123,6 +125,7 @@ async def test_a_request_outlives_its_node_and_its_region():
         assert await documents(world) == [None, None]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("rules", "is_encrypted"),
     [(2, False), *(pytest.param(*case, marks=LONG) for case in ((1, False), (1, True), (2, True)))],
@@ -157,6 +160,7 @@ async def test_what_is_written_anew_outlasts_a_later_stale_write(tmp_path, rules
         assert len({node.manager.view.store.digest().fingerprint for node in world.lives}) == 1
 
 
+@pytest.mark.long
 @both_rules
 async def test_an_absence_beyond_the_retention_spares_the_same_writes(rules):
     async with regions("ab", rules) as world:
@@ -181,6 +185,7 @@ async def test_an_absence_beyond_the_retention_spares_the_same_writes(rules):
         assert all(region.node.manager.get(n).state.merges for region in world for n in (0, 1))
 
 
+@pytest.mark.long
 @both_rules
 async def test_a_copy_goes_although_deletes_are_withheld_now_and_its_id_stays_put(rules):
     only_b = {"a": {"residency": {"key_spaces": {"patients": ["b"]}}}}
@@ -253,6 +258,7 @@ async def test_a_region_with_an_older_node_is_named_and_gets_the_deletes():
         await finished(world)
 
 
+@pytest.mark.long
 async def test_a_region_that_joins_later_or_loses_its_settings_erases_nothing_new():
     async with regions("ab") as world:
         a, b = world
@@ -280,6 +286,7 @@ async def test_a_region_that_joins_later_or_loses_its_settings_erases_nothing_ne
         assert await documents(world) == [NEW] * 3
 
 
+@pytest.mark.long
 async def test_many_requests_wait_for_a_region_and_are_forgotten_once_all_know(monkeypatch):
     async with regions("ab") as world:
         a, b = world

@@ -85,6 +85,7 @@ async def test_a_comparison_names_the_silent_node():
     assert "no answer from east-1" in verdict["peers"][0]["reason"]
 
 
+@pytest.mark.long
 async def test_a_long_wait_for_other_regions_is_not_taken_for_a_dead_owner():
     async with east_and_west() as (east, west):
         await west.stop()

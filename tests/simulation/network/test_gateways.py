@@ -145,6 +145,7 @@ async def test_a_foreign_answer_leaves_a_write_unknown(gateway, client, keys, st
     assert (await gateway.node.read("/kv/jobs/a"))["value"] == 2
 
 
+@pytest.mark.long_except("200")
 @pytest.mark.parametrize("status", [200, 404, 503])
 async def test_a_foreign_answer_fails_a_read(gateway, client, keys, status):
     for body in FOREIGN_BODIES:

@@ -54,7 +54,7 @@ async def unchanged(node, entity="e"):
         return {"If-Match": answer.headers["ETag"]}
 
 
-@pytest.mark.long_except("1-True", "2-False")
+@pytest.mark.long
 @pytest.mark.parametrize("with_snapshot", [False, True])
 async def test_a_repeat_gets_the_first_answer_from_any_owner(region, with_snapshot):
     large = [put("e", {"text": "x" * 50_000})] * 3  # they need several records
@@ -83,6 +83,7 @@ async def test_a_repeat_finds_an_original_that_is_under_way_or_not_applied(regio
     assert answers[0][1]["stored"] == answers[1][1]["stored"] != [None]
 
 
+@pytest.mark.long_except("1")
 async def test_a_zombie_does_not_refuse_what_its_successor_has_stored(region, monkeypatch):
     zombie = region.owner(partition := region.partition_of("e"))
     await zombie.post("/state", put("e", {"disks": [1]}), ABSENT)
@@ -133,6 +134,7 @@ async def test_the_repeat_of_a_change_that_lost_a_race_fails_too(monkeypatch):
             await region.move(region.partition_of("e"), with_snapshot=with_snapshot)
 
 
+@pytest.mark.long_except("1")
 async def test_keys_are_kept_for_the_window_in_bounded_space(region, monkeypatch):
     monkeypatch.setattr(receipts, "WINDOW_S", 10)
     monkeypatch.setattr(receipts, "RECEIPTS_MAX", 1)
@@ -189,6 +191,7 @@ async def test_an_expired_entity_is_absent_and_is_created_anew():
         assert await region.document("e") == {}
 
 
+@pytest.mark.long
 async def test_an_etag_outlasts_its_owner_but_no_change(region):
     node, partition = region.nodes[0], region.partition_of("e")
     await node.post("/state", put("e", {"a": 1, "b": [1]}))
@@ -223,7 +226,7 @@ async def test_a_plain_write_does_not_slip_between_a_check_and_its_append(region
     assert await region.document("e") == {"by": "plain"}
 
 
-@pytest.mark.long_except("1-0", "2-1")
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 async def test_retrying_clients_count_exactly_through_moves_and_lost_answers(
     region, monkeypatch, seed

@@ -44,6 +44,7 @@ async def test_a_heartbeat_needs_its_entity_and_a_dry_run_renews_nothing():
     assert read["expires_at_ms"] == read["version"]["wall_ms"] + 5_000
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("with_snapshot", [False, True])
 async def test_a_new_owner_keeps_the_deadline_and_revives_nothing(with_snapshot):
     async with WebRegion() as region:
@@ -71,6 +72,7 @@ async def test_nothing_expires_while_its_renewals_wait_in_the_log(monkeypatch):
             assert await region.document("h") == {"cpus": 8}
 
 
+@pytest.mark.long
 async def test_a_lifetime_survives_chained_patches_and_a_dump():
     async with WebRegion() as region:
         node = region.nodes[0]
@@ -99,6 +101,7 @@ async def test_a_lifetime_is_no_clear_text(tmp_path):
         assert await node.lines("/state?merged=true") == []
 
 
+@pytest.mark.long
 async def test_an_expired_entity_stays_compressed_until_a_heartbeat_restores_it(monkeypatch):
     async with WebRegion(indexes=["/cpus"]) as region:
         partition = region.partition_of("h")

@@ -113,6 +113,7 @@ async def test_records_arrive_once_in_order_and_whole(
     assert receiver.refused == {}
 
 
+@pytest.mark.long
 async def test_a_backlog_does_not_wait_for_more(
     ams: Region, iad: Region, receiver: LinkListener
 ) -> None:
@@ -337,6 +338,7 @@ async def test_too_many_connections_are_turned_away_and_the_link_goes_on(
             await other.up()
 
 
+@pytest.mark.long
 async def test_a_node_takes_sessions_from_192_hypervisors(ams, iad):
     """The manual's limit: 96 in each of two other regions, or 64 in each of three."""
 
@@ -603,6 +605,7 @@ async def test_a_log_that_is_away_for_a_while_is_waited_for(
     assert receiver.refused == {"LogUnavailable": 3}
 
 
+@pytest.mark.long
 async def test_a_slow_listener_is_given_no_more_than_its_credit(
     ams: Region, iad: Region, receiver: LinkListener
 ) -> None:
@@ -648,6 +651,7 @@ async def test_a_new_session_waits_until_the_old_one_has_appended(
             await arrived(iad, ams)
 
 
+@pytest.mark.long
 async def test_of_sessions_that_come_at_once_one_is_served_at_a_time(
     ams: Region, iad: Region, receiver: LinkListener
 ) -> None:

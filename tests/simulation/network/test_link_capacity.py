@@ -84,7 +84,7 @@ class Sender(World):
         return row | (row["horizons"][2] if row["horizons"] else {})
 
 
-@pytest.mark.long_except("0.5-50", "20-300")
+@pytest.mark.long
 @pytest.mark.parametrize(("mbit_s", "rtt_ms"), [(0.5, 50), (10, 2), (40, 80), (20, 300)])
 async def test_a_probe_finds_the_capacity_with_at_most_two_seconds_of_it(mbit_s, rtt_ms):
     async with Sender().linked(mbit_s, rtt_ms) as sender:
@@ -126,6 +126,7 @@ async def test_a_past_dip_ages_then_expires_and_a_probe_replaces_it():
     assert sender.status.probes == 1
 
 
+@pytest.mark.long
 async def test_repeated_probes_of_a_thin_link_agree():
     async with Sender().linked(1, rtt_ms=50) as sender:
         for _ in range(3):
@@ -133,7 +134,7 @@ async def test_repeated_probes_of_a_thin_link_agree():
             assert (await sender.ask()).probe_bytes_s == pytest.approx(MBIT, rel=0.1)
 
 
-@pytest.mark.long_except("1")
+@pytest.mark.long
 @pytest.mark.parametrize("mbit_s", [1, 5, 20])
 async def test_the_next_probe_follows_a_step(mbit_s):
     async with Sender().linked(10) as sender:
@@ -146,6 +147,7 @@ async def test_the_next_probe_follows_a_step(mbit_s):
         assert sender.shown()["predicted_mbit_s"] == pytest.approx(mbit_s, rel=0.1)
 
 
+@pytest.mark.long
 async def test_an_ordinary_burst_makes_a_probe_unnecessary_and_is_stored():
     async with Sender().linked(10) as sender:
         await sender.write(10 * MBIT)
@@ -157,6 +159,7 @@ async def test_an_ordinary_burst_makes_a_probe_unnecessary_and_is_stored():
     assert sum(end for _, end in sender.ams.cluster.offsets(topics.FORECASTS)) == 1
 
 
+@pytest.mark.long
 async def test_questions_at_once_share_a_probe_and_a_small_transfer_needs_none():
     async with Sender().linked(4) as sender:
         await sender.ask(Question(transfer_bytes=100_000))
@@ -189,6 +192,7 @@ async def test_a_spent_budget_leaves_a_lower_bound():
     assert sender.status.probe_bytes == MIB
 
 
+@pytest.mark.long
 async def test_nothing_is_sent_without_a_budget():
     sender = Sender(0)
     async with sender.linked(40):
@@ -226,6 +230,7 @@ async def test_the_budget_holds_for_all_nodes_and_restarts_until_the_next_day():
     assert await reserve("ams-1") == 128 * MIB
 
 
+@pytest.mark.long
 async def test_an_operator_probes_over_http():
     async with Sender().linked(4) as sender:
         _, answer = await sender.ams.node.post("/links/probe", {"peer": "iad"})
@@ -235,6 +240,7 @@ async def test_an_operator_probes_over_http():
     assert answer["budget_left_bytes"] + answer["probe_bytes"] == 1_024 * MIB
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("daily_mib", "transfer_s"), [(8, 20), (0, None)])
 async def test_a_dry_run_gives_a_time_only_from_a_measurement(tmp_path, daily_mib, transfer_s):
     sender = Sender(daily_mib)
@@ -284,6 +290,7 @@ def long_pauses():
         yield
 
 
+@pytest.mark.long_except("probe")
 @pytest.mark.parametrize("size_bytes", [0, 6_000_000], ids=["probe", "saturation"])
 async def test_a_busy_machine_still_measures_a_narrow_link(size_bytes):
     async with Sender().linked(4) as sender:
@@ -326,7 +333,7 @@ async def test_the_demo_accepts_the_lower_bound_of_a_starved_node():
     assert forecast.lacked_cpu
 
 
-@pytest.mark.long_except("probe-0", "burst-*")
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("evidence", "size_bytes"), [("probe", 0), ("burst", 700_000), ("saturation", 6_000_000)]
 )
@@ -363,7 +370,7 @@ async def test_a_stall_during_a_probe_is_no_measurement(loopback, at_s, for_s):
     assert first.obstacle == second.obstacle != ""
 
 
-@pytest.mark.long_except("0.3")
+@pytest.mark.long
 @pytest.mark.parametrize("after_s", [0, 0.3, 1.2])
 async def test_other_traffic_does_not_inflate_a_probe(after_s):
     async with Sender().linked(10) as sender:

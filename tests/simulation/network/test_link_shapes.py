@@ -40,6 +40,7 @@ async def transfer(bytes_per_s, delay_ms=50):
         await line.stop()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("bytes_per_s", "delay_ms"), [(64_000, 50), (64_000, 300), (250_000, 50)])
 async def test_large_records_cross_once_in_one_session(bytes_per_s, delay_ms):
     size_bytes = RECORD_COUNT * RECORD_BYTES
@@ -65,6 +66,7 @@ async def test_both_ends_notice_a_cut_in_the_middle_of_a_record():
         assert time.monotonic() - cut_s < 5.2
 
 
+@pytest.mark.long
 async def test_the_streams_of_a_long_link_open_together():
     async with transfer(1e6, delay_ms=250) as (_, _, _, link, _):
         await until(lambda: bool(link.sessions), 10, "the session")

@@ -73,6 +73,7 @@ async def test_a_waiter_that_left_while_no_leader_was_known_gets_no_lock(nodes, 
     assert (await nodes[0].get(PATH))[1]["version"] == 0
 
 
+@pytest.mark.long
 async def test_workers_take_turns(contenders):
     for name in ("a", "command", "c"):
         await contenders.arrive(name, rounds=9, work_s=0.2)
@@ -80,6 +81,7 @@ async def test_workers_take_turns(contenders):
     assert await contenders.finished() == ["a", "command", "c"] * 9
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("pauses_s", "turns_min"), [((0, 0), 7), ((0, 0.05), 7), ((1, 0.05), 3)])
 async def test_clients_that_name_no_waiter_get_their_share(nodes, contenders, pauses_s, turns_min):
     """They have no session here, and one that polls each second gets a turn at every other poll."""
@@ -115,6 +117,7 @@ async def test_refused_tries_hold_a_lock_up_only_once(nodes, contenders, wait_s)
     assert await seconds_until_done(contenders) < 2 * WATCHER_S
 
 
+@pytest.mark.long_except("5-0")
 @pytest.mark.parametrize(("count", "held_s"), [(5, 0), (5, 12), (20, 2)])
 async def test_the_order_is_that_of_arrival(nodes, contenders, count, held_s, monkeypatch):
     monkeypatch.setattr("streams.consensus.io.region_keys.WAITING_MAX", 12)
@@ -127,6 +130,7 @@ async def test_the_order_is_that_of_arrival(nodes, contenders, count, held_s, mo
     assert await contenders.finished() == list(range(count))
 
 
+@pytest.mark.long
 async def test_waiters_take_no_place_from_renewals(nodes, contenders):
     async with Client(nodes[0].url) as client, client.keys.lock("a", ttl_s=1) as lock:
         for number in range(WebLimits().writes_max):
@@ -137,6 +141,7 @@ async def test_waiters_take_no_place_from_renewals(nodes, contenders):
         assert not lock.lost.is_set()
 
 
+@pytest.mark.long
 async def test_waiting_writes_nothing_and_a_handoff_is_one_entry(nodes, contenders, monkeypatch):
     log, entries = nodes[0].agent._group, []
     follow = log.follow
@@ -151,6 +156,7 @@ async def test_waiting_writes_nothing_and_a_handoff_is_one_entry(nodes, contende
     assert values == [[None, '""']] * 8 + [[None]]
 
 
+@pytest.mark.long
 async def test_the_order_outlasts_the_leader(nodes, contenders):
     async with held(nodes[1]):
         for number in range(6):
@@ -188,6 +194,7 @@ async def test_a_waiter_that_hangs_up_loses_its_place_at_once(nodes, contenders,
     assert await seconds_until_done(contenders) < 0.5
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("node", [0, 1])
 async def test_silent_waiters_are_skipped_and_never_get_the_lock(nodes, contenders, node):
     async with held(nodes[0]):
@@ -295,6 +302,7 @@ async def test_a_wrong_wait_is_explained(nodes):
         assert (status, answer["error"]["message"].split()[0]) == (400, field)
 
 
+@pytest.mark.long
 async def test_hundreds_watch_keys_and_a_write_answers_only_its_watcher(nodes):
     async def watch(number):
         async with session.get(f"{nodes[1].url}/kv/jobs/{number}?changed_from=0") as answer:

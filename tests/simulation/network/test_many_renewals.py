@@ -60,6 +60,7 @@ async def test_a_paused_leader_is_not_waited_for(nodes, renewal, monkeypatch):
     assert await duration_s(nodes[1].post(PATH, renewal)) < FORWARD_S + 0.1
 
 
+@pytest.mark.long
 async def test_renewals_share_entries_and_delay_no_other_command(nodes, renewal, monkeypatch):
     agent = nodes[0].agent
     renew = Command("renew", "locks/a", expected=renewal["renew"], ttl_ms=30_000)
@@ -76,6 +77,7 @@ async def test_renewals_share_entries_and_delay_no_other_command(nodes, renewal,
     assert agent.to_json()["index"] - first_index < 250
 
 
+@pytest.mark.long
 async def test_a_lease_counts_from_the_attempt_that_renewed_it(nodes, monkeypatch):
     async def ask_between_outages(*arguments):
         if time.monotonic() < answered_s[-1] + 17:
@@ -104,11 +106,13 @@ async def renew_many(node, renewal):
     return request.call_count
 
 
+@pytest.mark.long_except("30000-2")
 @pytest.mark.parametrize(("ttl_ms", "request_count"), [(30_000, 2), (5_000, 90)])
 async def test_renewals_of_long_leases_share_a_request(nodes, renewal, ttl_ms, request_count):
     assert await renew_many(nodes[1], renewal | {"ttl_ms": ttl_ms}) == request_count
 
 
+@pytest.mark.long
 async def test_a_leader_that_knows_no_batches_gets_single_renewals(nodes, renewal, monkeypatch):
     monkeypatch.setattr("streams.web.consensus._is_batch", lambda _: False)
 

@@ -66,6 +66,7 @@ async def federation(tmp_path):
 RULES = pytest.mark.parametrize(("old_rules", "new_rules"), [(1, 1), (1, 2), (2, 2)])
 
 
+@pytest.mark.long_except("1-1")
 @RULES
 async def test_each_region_gets_what_it_had(federation, old_rules, new_rules):
     old = await federation(1, old_rules)
@@ -86,6 +87,7 @@ async def test_each_region_gets_what_it_had(federation, old_rules, new_rules):
     assert not [record for record in stored if b"open sesame" in record.value]
 
 
+@pytest.mark.long
 @RULES
 async def test_any_entity_is_restored(federation, old_rules, new_rules):
     old = await federation(1, old_rules, eu={})
@@ -102,6 +104,7 @@ async def test_any_entity_is_restored(federation, old_rules, new_rules):
     assert after == before
 
 
+@pytest.mark.long
 async def test_dumps_that_disagree_name_the_entity(federation):
     old = await federation(1)
     for name in old.nodes:
@@ -113,6 +116,7 @@ async def test_dumps_that_disagree_name_the_entity(federation):
     assert (await new.restore("us"), new.replaced) == (1, ["vm/1"])
 
 
+@pytest.mark.long
 async def test_a_region_that_may_lack_writes_gives_no_dump(federation):
     old = await federation(1)
     await old.write(*WRITES[:3])

@@ -17,6 +17,7 @@ NAMES = [
 ]
 
 
+@pytest.mark.long
 async def test_each_id_names_its_own_entity_at_both_nodes(two_nodes):
     for node in two_nodes:
         async with Client(node.url) as client:
@@ -30,6 +31,7 @@ async def test_each_id_names_its_own_entity_at_both_nodes(two_nodes):
                 assert await client.get(name, token=await client.delete(name)) is None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("space", ["jobs", "shared", "..", "{a}", "a\n"])
 async def test_each_key_names_its_own_value_at_leader_and_follower(nodes, space):
     keys = [f"{space}/{name}" for name in NAMES]

@@ -98,6 +98,7 @@ async def test_an_address_that_was_taken_away_carries_nothing(pair):
     assert await pair.ship() == ["old"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("host", ["link..example", "x" * 64])
 async def test_an_impossible_host_name_is_shown_as_down(pair, host):
     await pair.join(host)

@@ -91,7 +91,7 @@ async def follow(node, query, table):
     return lines
 
 
-@pytest.mark.long_except("0-*")
+@pytest.mark.long_except("0-indexes0-9", "0-indexes2-0")
 @pytest.mark.parametrize(("indexes", "sorted_max"), [((), 9), (INDEXES, 2_000), (INDEXES, 0)])
 @pytest.mark.parametrize("seed", range(2))
 async def test_lists_and_pages_equal_the_model(monkeypatch, indexes, sorted_max, seed):
@@ -112,6 +112,7 @@ async def test_lists_and_pages_equal_the_model(monkeypatch, indexes, sorted_max,
             assert await ids(node, query_of(*wanted)) == list(model.matches(*wanted))
 
 
+@pytest.mark.long_except("1000")
 @pytest.mark.parametrize("ids_max", [1, 1_000])
 async def test_resumed_live_queries_equal_the_model(monkeypatch, ids_max):
     monkeypatch.setattr(client_table, "IDS_MAX", ids_max)
@@ -159,6 +160,7 @@ async def test_a_watch_refuses_an_incomplete_list_of_held_ids():
             assert (answer.status, "name all ids" in await answer.text()) == (400, True)
 
 
+@pytest.mark.long
 async def test_a_live_query_is_silent_about_others_and_keeps_its_filter():
     async with WebRegion() as region:
         node, query = region.nodes[0], "where=/host=h3&where=/on=true&from="
@@ -173,7 +175,7 @@ async def test_a_live_query_is_silent_about_others_and_keeps_its_filter():
     assert (status, "filter" in body["error"]["message"]) == (400, True)
 
 
-@pytest.mark.long_except("0-prefix=h-", "1-type=*from=now")
+@pytest.mark.long_except("1-type=host&where=/cpus=8-&from=now")
 @pytest.mark.parametrize("start", ["", "&from=now"])
 @pytest.mark.parametrize("query", ["prefix=h", "type=host&where=/cpus=8"])
 @pytest.mark.parametrize("asked", [0, 1])
@@ -195,6 +197,7 @@ async def test_watchers_see_an_expiry_as_a_delete_and_a_renewal_as_a_put(start, 
                 assert 5 <= now_s() - written_s < 5.5
 
 
+@pytest.mark.long_except("indexes1")
 @pytest.mark.parametrize("indexes", [(), ["/ward"]])
 async def test_a_query_sees_encrypted_values_only_while_a_read_does(indexes, tmp_path):
     async with WebRegion(indexes=indexes, **encrypted(tmp_path, "patients")) as region:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 
+import pytest
 from click.testing import CliRunner
 
 from connectors.log import TopicSpec
@@ -83,6 +84,7 @@ async def test_keys_and_a_log_at_risk_are_named_and_the_topics_are_cut_over():
             assert exit_code == 0, text
 
 
+@pytest.mark.long
 async def test_state_is_ready_only_while_every_partition_is_known_to_arrive():
     async with two_regions(residency={"key_spaces": {"patients": ["east"]}}) as world:
         world["west"].node_count = 2

@@ -98,6 +98,7 @@ async def test_a_dead_nodes_moves_stay_unknown_until_it_is_back(east, tmp_path):
     assert (exit_code, [row["id"] for row in listed["moves"]]) == (0, ["abc"])
 
 
+@pytest.mark.long
 async def test_a_node_that_stopped_in_order_is_missed_only_with_an_open_move(east):
     asked, host = east.nodes
     idle = east.launch(state=OFF)

@@ -41,6 +41,7 @@ def neighbours(region):
     return [name for name in NAMES if region.partition_of(name) == 0][:3]
 
 
+@pytest.mark.long
 async def test_any_selection_in_any_order_gets_the_first_places_from_any_owner(region):
     dice = Random(0)
     changes = [add(name, amount) for name in NAMES for amount in (1, 2)]
@@ -56,6 +57,7 @@ async def test_any_selection_in_any_order_gets_the_first_places_from_any_owner(r
     assert await counts(region) == dict.fromkeys(NAMES, 3)
 
 
+@pytest.mark.long_except("2")
 async def test_overlapping_requests_at_once_store_only_what_is_missing(region):
     dice = Random(0)
     selections = [dice.sample(NAMES, count) for count in (1, 1, 3, 8, 8, 24, 12, 24)]

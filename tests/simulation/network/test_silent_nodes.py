@@ -79,6 +79,7 @@ async def listed(lines):
     return [line async for line in lines]
 
 
+@pytest.mark.long_except("kill-sibling")
 @pytest.mark.parametrize("slot", [0, 1], ids=["asked node", "sibling"])
 @pytest.mark.parametrize("fault", ["pause", "unplug", "kill"])
 async def test_no_call_waits_long_for_a_lost_node(region, dwcp, fault, slot):
@@ -116,6 +117,7 @@ async def test_a_live_query_leaves_a_node_that_has_lost_kafka(region, dwcp):
         await region.world.until(lambda: table.is_current, AIM_S - CURRENT_S, "current table")
 
 
+@pytest.mark.long
 async def test_a_live_query_waits_for_kafka_on_one_connection_and_yields_nothing(region, dwcp):
     async with following(dwcp) as yielded:
         for _ in range(80):
@@ -142,6 +144,7 @@ async def test_a_new_live_query_soon_notices_that_publishers_are_back(region, dw
         assert (await asyncio.wait_for(first_table, 1)).is_current
 
 
+@pytest.mark.long
 async def test_confirmations_that_waited_for_a_slow_reader_do_not_count(dwcp):
     async with contextlib.aclosing(dwcp.follow()) as tables:
         await anext(tables)
@@ -163,6 +166,7 @@ async def test_released_readers_get_no_more_lines(region, dwcp):
         assert [line.caught_up for line in progress] == [False, True, True, True]
 
 
+@pytest.mark.long_except("params0-0")
 @pytest.mark.parametrize(("params", "slot"), [({}, 0), ({}, 1), ({"from": "now"}, 0)])
 async def test_the_watch_of_a_command_ends_when_it_is_blind(region, params, slot):
     watch = asyncio.create_task(listed(get_lines(region.node.url, "/watch", params)))
@@ -185,6 +189,7 @@ async def test_a_node_that_announces_nothing_keeps_the_long_limits(region, dwcp)
             assert ((await call).node, len(yielded)) == (region.node.name, 1)
 
 
+@pytest.mark.long
 async def test_a_slow_node_keeps_its_requests_which_share_probes(region, dwcp):
     region.delay_s = 9
     await asyncio.gather(*(dwcp.get("vm") for _ in range(20)))
@@ -222,6 +227,7 @@ async def test_a_silent_node_is_avoided_until_it_answers(region, dwcp):
     assert (await asyncio.wait_for(dwcp.health(), 1)).node == first.name
 
 
+@pytest.mark.long
 async def test_leases_outlast_17_s_without_kafka_and_ask_no_more_often(region, dwcp):
     async with contextlib.AsyncExitStack() as stack:
         locks = []
@@ -264,6 +270,7 @@ async def test_a_lock_that_is_left_in_an_outage_is_released_after_it(region):
         assert await take(dwcp, "a", wait_s=5) > lock.fence
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("slot", [0, 1], ids=["asked node", "sibling"])
 async def test_a_service_log_goes_on_without_a_silent_node(region, dwcp, slot):
     await region.restart(mirror=ON)
@@ -294,6 +301,7 @@ async def balanced(region, monkeypatch):
         yield client
 
 
+@pytest.mark.long
 async def test_a_lease_outlasts_idle_connections_to_a_silent_node(region, balanced):
     async with balanced.keys.lock("kept") as lock:
         await asyncio.gather(*(balanced.keys.get("locks/kept") for _ in range(8)))
@@ -303,6 +311,7 @@ async def test_a_lease_outlasts_idle_connections_to_a_silent_node(region, balanc
         assert not lock.lost.is_set()
 
 
+@pytest.mark.long
 async def test_calls_leave_a_silent_node_behind_a_balancer(region, balanced):
     await asyncio.gather(*(balanced.add("vm", {"/n": 1}) for _ in range(8)))
     await balanced.keys.add("jobs/n", 1)
@@ -315,6 +324,7 @@ async def test_calls_leave_a_silent_node_behind_a_balancer(region, balanced):
     assert ((await balanced.get("vm")).document, key.value) == ({"n": 9}, 2)
 
 
+@pytest.mark.long
 async def test_a_slow_node_at_the_only_address_still_gets_the_whole_timeout(balanced):
     await balanced.put("vm", {})
 

@@ -47,6 +47,7 @@ def health(node):
     return node.product.status()["modules"]["state"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("skew_ms", [0, HOUR_MS, -HOUR_MS])
 @BESIDE_EAST
 async def test_the_nodes_clock_does_not_change_the_staleness(node, monkeypatch, skew_ms):
@@ -60,6 +61,7 @@ async def test_the_nodes_clock_does_not_change_the_staleness(node, monkeypatch, 
     assert node.manager.view.staleness.by_region([PARTITION], ["us-east"])["us-east"] >= 30
 
 
+@pytest.mark.long
 @BESIDE_EAST
 async def test_a_past_jump_of_another_regions_broker_hides_no_cut(node):
     await asyncio.sleep(1)
@@ -93,6 +95,7 @@ async def test_a_replayed_record_says_nothing_about_the_staleness(node):
     assert await staleness_s(restarted) is None
 
 
+@pytest.mark.long_except("3600000-0", "0-3600000")
 @pytest.mark.parametrize(("host_ms", "broker_ms"), [(HOUR_MS, 0), (-HOUR_MS, 0), (0, HOUR_MS)])
 async def test_idle_logs_are_marked_each_second_during_and_after_a_jump(
     node, monkeypatch, host_ms, broker_ms
@@ -107,6 +110,7 @@ async def test_idle_logs_are_marked_each_second_during_and_after_a_jump(
         assert await staleness_s(node) < 1.1
 
 
+@pytest.mark.long_except("-3600000-0 s behind")
 @pytest.mark.parametrize(("skew_ms", "side"), [(2_000, "2.0 s ahead of"), (-HOUR_MS, "0 s behind")])
 async def test_skew_degrades_the_health_of_a_busy_node_until_it_ends(
     node, monkeypatch, skew_ms, side
@@ -128,6 +132,7 @@ async def test_skew_degrades_the_health_of_a_busy_node_until_it_ends(
     assert health(node)["health"] == "ok"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_corrected", [False, True])
 async def test_a_jump_of_the_broker_collects_no_tombstone_early(node, is_corrected):
     await node.write(put("e", {}), put("e", None))

@@ -35,6 +35,7 @@ async def world():
         yield world
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("same_name", [True, False])
 async def test_no_command_passes_for_success(world, same_name):
     a, b = world
@@ -58,6 +59,7 @@ async def test_no_command_passes_for_success(world, same_name):
     assert (await dwcp(world, "reverse '*' --force", "b", "a"))[0] == 3
 
 
+@pytest.mark.long
 async def test_a_restart_without_a_link_does_not_hide_the_direction(world):
     a, b = world
     await mirror(a, b, "orders", same_name=True)
@@ -72,6 +74,7 @@ async def test_a_restart_without_a_link_does_not_hide_the_direction(world):
     assert HINT in answer["error"]["message"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", ["", "--no-reverse"])
 async def test_a_promotion_after_a_finished_cutover_is_no_failure(world, options):
     a, b = world

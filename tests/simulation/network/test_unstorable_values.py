@@ -33,6 +33,7 @@ async def node(request):
         yield node
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("node", [1, 2], indirect=True)
 async def test_a_request_with_such_a_value_stores_nothing(node):
     for text in NO_JSON + TOO_DEEP + TOO_LARGE:

@@ -50,6 +50,7 @@ def refused_values():
     yield patched(set_field("/name", MARK), base_version=7)
 
 
+@pytest.mark.long_except("1")
 @pytest.mark.parametrize("rules", [1, 2])
 async def test_a_dead_letter_is_logged_by_its_place_in_all_regions(rules):
     async with web_world(["eu-west", "us-east"]) as world:

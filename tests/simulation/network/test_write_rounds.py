@@ -121,6 +121,7 @@ async def check_against_twin(node, requests, outcomes, order):
     )
 
 
+@pytest.mark.long_except("0-1")
 @pytest.mark.parametrize("rules", [1, 2])
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 6))]
@@ -204,6 +205,7 @@ async def test_a_cancelled_handler_fails_no_other_and_its_write_counts_once(node
         assert await node.region.document("e") == {"n": 4}
 
 
+@pytest.mark.long_except("open transaction")
 @pytest.mark.parametrize("fault", ["no leader", "open transaction"])
 async def test_a_stalled_partition_holds_up_no_other(node, fault):
     region, tp = node.region, (topics.STATE, node.region.partition_of("e"))
@@ -228,6 +230,7 @@ async def test_a_stalled_partition_holds_up_no_other(node, fault):
     region.cluster.open_transactions.clear()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("headers", [None, {}], ids=["open transaction", "slow leader"])
 async def test_a_slow_partition_slows_no_other(node, headers):
     region, tp = node.region, (topics.STATE, node.region.partition_of("e"))
@@ -337,6 +340,7 @@ async def test_a_round_is_bounded(node, appends, monkeypatch, bound, value):
     assert (sum(appends), max(appends)) == (12, 3)
 
 
+@pytest.mark.long_except("0.03-change0")
 @pytest.mark.parametrize("change", [{"document": {}}, {"add": {"/n": 1}}, {"ttl_s": 9}])
 @pytest.mark.parametrize("delay_s", [0.002, 0.03])
 async def test_writers_that_come_back_join_in_one_round(node, appends, change, delay_s):

@@ -44,6 +44,7 @@ def has_no_effect(model, change):
     return model.value is None and not model.is_deleted and change.keys() <= {"remove", "discard"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(6))
 async def test_random_requests_edit_a_json_document_wholly_or_not_at_all(switched, seed):
     dice, model = Random(seed), JsonDocument()
@@ -89,6 +90,7 @@ async def test_a_path_that_names_no_element_stores_nothing(either, path):
     assert await write(either, {"patch": {"/x": 1}}) == (200, DISKS | {"x": 1})
 
 
+@pytest.mark.long_except("1")
 async def test_concurrent_requests_to_one_array_all_take_effect(either):
     await write(either, {"document": {"ips": []}})
 
@@ -256,6 +258,7 @@ async def test_rules_1_accept_a_path_that_loses_no_element(node, array, change, 
     assert node.manager.context.surprises.describe() == []
 
 
+@pytest.mark.long
 async def test_rules_1_refuse_to_add_to_a_plain_number(node):
     await write(node, {"document": {"free": 100}})
 

@@ -78,7 +78,7 @@ async def running(*names, east_nodes=1):
         yield world
 
 
-@pytest.mark.long_except("False-1-none", "True-2-all")
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("is_swapped", "east_nodes", "wait"), [(False, 1, "none"), (True, 2, "none"), (True, 2, "all")]
 )
@@ -161,6 +161,7 @@ async def test_appends_of_two_leaders(east_nodes, failover):
                     assert (await log.read(node)).entries == entries
 
 
+@pytest.mark.long_except("(1, 0)-False", "(1, 1)-False")
 @pytest.mark.parametrize(
     ("rises", "failover"),
     [((0, 1), True), ((1, 0), False), ((2, 1), True), ((1, 1), False)],
@@ -192,7 +193,7 @@ async def test_committed_entries_of_two_writers(rises, failover):
                 assert (await log.read(node)).entries == entries
 
 
-@pytest.mark.long_except("1-False", "2-True")
+@pytest.mark.long
 @pytest.mark.parametrize("failover", [False, True])
 @pytest.mark.parametrize("east_nodes", [1, 2])
 async def test_appends_of_one_term_and_index(east_nodes, failover):
@@ -219,7 +220,7 @@ async def test_appends_of_one_term_and_index(east_nodes, failover):
                     assert (await log.read(node)).entries == entries
 
 
-@pytest.mark.long_except("east-0-False", "east-1-True", "west-0-False")
+@pytest.mark.long_except("east-1-True")
 @either_pauses
 @pytest.mark.parametrize("reader_name", ["east-0", "east-1", "west-0"])
 async def test_a_read_during_a_trim_is_whole_or_names_the_snapshot(

@@ -69,6 +69,7 @@ async def start_until_loaded(move):
     return release
 
 
+@pytest.mark.long
 async def test_the_target_gets_ready_at_any_point_of_a_cancel(world):
     races = Races()
     for attempt in races:
@@ -81,6 +82,7 @@ async def test_the_target_gets_ready_at_any_point_of_a_cancel(world):
         assert move.shown["state"] == "cancelled"
 
 
+@pytest.mark.long
 async def test_a_late_cancel_is_a_conflict(world):
     move = GuestMove("vm", world["east"].node, world["west"].node)
     await carry_out(move)
@@ -108,7 +110,7 @@ async def cut_off(region):
     region.world.heal()
 
 
-@pytest.mark.long_except("kill-*", "restart-east", "cut_off-west")
+@pytest.mark.long_except("kill-west", "restart-east")
 @pytest.mark.parametrize("name", ["east", "west"])
 @pytest.mark.parametrize("fault", [kill, restart, cut_off])
 async def test_a_fault_at_any_point_of_a_move(world, fault, name):
@@ -122,6 +124,7 @@ async def test_a_fault_at_any_point_of_a_move(world, fault, name):
     assert move.shown["state"] == "done"  # so the last attempt has passed every point
 
 
+@pytest.mark.long_except("stopped")
 @pytest.mark.parametrize("faults", [[restart], [kill, kill]], ids=["stopped", "killed twice"])
 async def test_the_target_learns_of_a_failure_after_the_source_s_restart(world, faults):
     move = GuestMove("vm", world["east"].node, world["west"].node)
@@ -138,6 +141,7 @@ async def test_the_target_learns_of_a_failure_after_the_source_s_restart(world, 
     await world.until(lambda: not [*world.folder.glob("*/.dwcp-*/*")], 1, "end of the notes")
 
 
+@pytest.mark.long_except("stop-older memory")
 @pytest.mark.parametrize(
     ("target_command", "promise"), [("query-status", "two places"), ("stop", "older memory")]
 )

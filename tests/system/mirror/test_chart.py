@@ -25,6 +25,7 @@ def scrape(pod, manifests):
     return {s.name: s.value for f in families for s in f.samples if "orders" in s.labels.values()}
 
 
+@pytest.mark.long("repository/test_chart.py and test_mirror_run.py")
 def test_two_pods_share_a_mirrormaker_file(two_clusters, tmp_path):
     a, b = two_clusters.a, two_clusters.b
     a.create("orders", 2)

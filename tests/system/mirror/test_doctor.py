@@ -13,6 +13,7 @@ pytestmark = pytest.mark.timeout(400)
 SYNCED = "sync.group.offsets.enabled = true\n"
 
 
+@pytest.mark.long("simulation/test_mirror_doctor.py")
 def test_it_changes_nothing_and_its_rights_and_plan_are_those_of_run(secured):
     a, b, lines = secured.a, secured.b, f"{SYNCED}topics = orders\ngroups = billing"
     a.create("orders", 2, {"retention.ms": "123456789"})

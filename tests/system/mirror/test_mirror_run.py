@@ -103,6 +103,7 @@ def test_one_file_gives_the_same_topics_and_records_as_in_mirrormaker(two_cluste
     assert run.process.returncode == 0
 
 
+@pytest.mark.long("simulation/test_failback.py")
 def test_both_directions_with_a_failover_and_a_failback(two_clusters):
     a, b, dwcp = two_clusters.a, two_clusters.b, two_clusters.dwcp
     for kafka in (a, b):

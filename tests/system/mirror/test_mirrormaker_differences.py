@@ -225,6 +225,7 @@ def test_the_guide_lists_each_setting_that_differs():
     assert [name for name in names if f"`{name}`" not in guide] == []
 
 
+@pytest.mark.long("simulation/test_mirrormaker_topics.py")
 def test_dwcp_makes_what_mirrormaker_makes(clusters, by_mirrormaker):
     second, (their_topics, their_acls) = clusters[1], by_mirrormaker
     at_source = topics(second.a), acls(second.a)
@@ -236,6 +237,7 @@ def test_dwcp_makes_what_mirrormaker_makes(clusters, by_mirrormaker):
     assert (warnings, topics(second.a), acls(second.a)) == ([], *at_source)
 
 
+@pytest.mark.long("simulation/test_adopted_topics.py")
 def test_a_takeover_keeps_history_settings_and_acls(clusters, by_mirrormaker):
     first, (their_topics, their_acls) = clusters[0], by_mirrormaker
     write(first.a, b"new")

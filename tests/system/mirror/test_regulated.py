@@ -21,7 +21,10 @@ from tests.harness.regions import running_regions
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
 
-pytestmark = pytest.mark.timeout(240)
+pytestmark = [
+    pytest.mark.timeout(240),
+    pytest.mark.long("the simulations of residency, the audit log and erasure"),
+]
 
 CONFIG: dict[str, Any] = {
     "residency": {"topics": {"payments": []}, "key_spaces": {"patients": []}},

@@ -80,6 +80,7 @@ def test_without_a_compiler_the_wheel_is_pure_and_the_build_says_so(tmp_path):
     assert "runs in Python" in done.stdout + done.stderr
 
 
+@pytest.mark.long("unit/properties/test_kernels.py")
 @needs_compiler
 @pytest.mark.skipif(sys.platform != "linux", reason="the sanitizer is loaded by LD_PRELOAD")
 @pytest.mark.parametrize(

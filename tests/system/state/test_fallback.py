@@ -3,6 +3,8 @@
 import asyncio
 from typing import Any
 
+import pytest
+
 from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord
 from connectors.producer import StateProducer
@@ -29,6 +31,7 @@ async def write(region: DemoRegion, written: list[bytes], stop: asyncio.Event) -
             await pause_s(WRITES_S)
 
 
+@pytest.mark.long("simulation/test_written_documents.py")
 async def test_a_cut_link_is_replaced_and_nothing_is_lost_or_repeated(tmp_path, broker_pool):
     fallback: dict[str, Any] = {"after_s": 3}
     cluster = Regions(tmp_path, make_broker=broker_pool.lend, node_config={"fallback": fallback})

@@ -28,6 +28,7 @@ def shop(region, tmp_path):
         yield shop
 
 
+@pytest.mark.long("test_faust_app.py")
 def test_orders_count_once_while_workers_join_stop_and_are_killed(shop):
     shop.count_through(
         [(shop.join, 1), (shop.join, 3), (shop.stop, 2), (shop.join, 2), (shop.kill, 0)]

@@ -71,6 +71,7 @@ async def test_regions_that_hold_the_same_say_so(east: DemoRegion, west: DemoReg
     assert 0 < row["bytes"] < 10_000
 
 
+@pytest.mark.long("unit/test_node_modules.py")
 async def test_modules_can_be_off_and_catch_up_when_they_are_on_again(
     east: DemoRegion, west: DemoRegion, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

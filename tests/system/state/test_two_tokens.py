@@ -353,6 +353,7 @@ async def run_calls(url, address, methods):
                 assert_reads_first(name, methods)
 
 
+@pytest.mark.long("simulation/test_every_operation.py")
 def test_every_command_and_call_works_under_two_tokens(regions, methods, tmp_path, monkeypatch):
     east = regions["east"]
     monkeypatch.chdir(tmp_path)

@@ -57,6 +57,7 @@ class RacingLog:
         return -entry["term"] if entry["index"] % 2 else entry["term"]
 
 
+@pytest.mark.long_except("west-east.")
 @pytest.mark.parametrize(("region", "topic"), [("east", ""), ("west", "east.")])
 async def test_a_consumer_keeps_no_entry_of_a_deposed_leader(world, region, topic):
     name = f"deposed-{region}"

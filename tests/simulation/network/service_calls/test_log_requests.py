@@ -71,6 +71,7 @@ async def server(world):
     return server
 
 
+@pytest.mark.long
 async def test_a_stuck_log_holds_up_no_other(world, server):
     logs = world.east.node.module("services")._logs
     async with logs.catalog.own("a").writing:  # as behind an open transaction
@@ -94,6 +95,7 @@ async def test_large_appends_that_wait_for_a_target_hold_up_no_other(world, serv
     assert await waiting == [200] * 5
 
 
+@pytest.mark.long
 async def test_long_polls_end_with_their_client_and_with_the_server(world, server):
     abandoned = [asyncio.create_task(server.call("GET", LONG_POLL)) for _ in range(5)]
     await server.serves(5)
@@ -108,6 +110,7 @@ async def test_long_polls_end_with_their_client_and_with_the_server(world, serve
     assert await poll == 200
 
 
+@pytest.mark.long
 async def test_the_limit_of_an_append_applies_to_its_decompressed_body(server):
     large = gzip.compress(body(2, 8 << 20, regions=[]))
     too_large = gzip.compress(bytes(LOG_BODY_BYTES_MAX + 1))
@@ -150,6 +153,7 @@ async def test_a_deleted_log_is_gone_before_its_reader_notices(world, server, mo
     assert await server.call("GET", "b") == 404
 
 
+@pytest.mark.long
 async def test_an_opt_in_that_may_wait_outlasts_a_reconnection(world, server):
     await world.cut(world.east)
     opt_in = asyncio.create_task(server.append("b", 1, failover=True, wait="one", wait_s=50))

@@ -55,6 +55,7 @@ async def test_append_follows_raft_s_rules(world):
         assert await read(world.east, log) == entries(1, expected if expected.isdigit() else "1122")
 
 
+@pytest.mark.long
 async def test_concurrent_retries_store_one_record_that_is_read_in_pages(world):
     many = entries(7, "1" * 2_100)
     calls = (world.east.client.append_log("retry", many, regions=[]) for _ in range(3))
@@ -65,6 +66,7 @@ async def test_concurrent_retries_store_one_record_that_is_read_in_pages(world):
     assert await read(world.east, "retry", 9_999) == []
 
 
+@pytest.mark.long
 async def test_readers_ignore_a_record_that_lost_a_race(world):
     await world.east.client.append_log("race", entries(1, "13"), regions=[])
     stale = {"log": "race", "leader_term": 2, "entries": [entries(2, "2")[0]._asdict()]}
@@ -75,6 +77,7 @@ async def test_readers_ignore_a_record_that_lost_a_race(world):
     assert (await get_json(world.east.url, "/logs/race"))["ignored_records"] == 3
 
 
+@pytest.mark.long
 async def test_a_region_with_an_overwritten_tail_does_not_confirm(world):
     append = world.east.client.append_log
     await append("tail", entries(1, "1111"), wait="all", wait_s=50)
@@ -90,6 +93,7 @@ async def test_a_region_with_an_overwritten_tail_does_not_confirm(world):
     assert await read(world.south, "tail") == entries(1, "112")
 
 
+@pytest.mark.long
 async def test_a_target_that_was_cut_off_gets_the_log_without_another_append(world):
     async def holds_all():
         answer = await get_json(world.east.url, "/logs/later/regions")

@@ -20,6 +20,7 @@ async def free(region, kind):
     return (await region.client.account(region.name, kind))["free"]
 
 
+@pytest.mark.long
 async def test_concurrent_grants_through_two_nodes_never_overdraw(world):
     west = world.west.node.region
     node = west.launch(link=OFF, mirror=OFF, state=OFF)
@@ -114,6 +115,7 @@ async def test_refusals(world):
         assert await free(world.west, "fpga") == 4
 
 
+@pytest.mark.long
 async def test_a_grant_expires(world):
     async def free():
         return (await world.west.client.account("west", "ram"))["free"]

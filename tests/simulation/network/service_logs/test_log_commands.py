@@ -85,6 +85,7 @@ async def test_nothing_is_promoted_by_a_slip_a_dry_run_or_a_no(opted_in, monkeyp
     assert await promote(b, "raft") == (0, {"raft": "already_here"})
 
 
+@pytest.mark.long
 async def test_each_log_of_a_lost_region_gets_its_own_verdict(opted_in):
     a, b, c = opted_in
     await a.node.post("/logs/plain", ENTRY)
@@ -106,6 +107,7 @@ async def test_each_log_of_a_lost_region_gets_its_own_verdict(opted_in):
     (await b.append(entries(11, 11))).ok()
 
 
+@pytest.mark.long
 async def test_a_log_that_another_heir_has_taken_stays_there(opted_in):
     _, b, c = opted_in
     # c can learn of b's takeover only by asking a.
@@ -127,6 +129,7 @@ async def test_a_takeover_after_the_plan_is_not_undone(opted_in, after_the_plan)
     (await c.append(entries(11, 11))).ok()
 
 
+@pytest.mark.long_except("-raft: refused")
 @pytest.mark.parametrize(("option", "text"), [("", "raft: refused"), ("--force", "may be lost")])
 async def test_a_target_that_falls_silent_after_the_plan_is_named(
     opted_in, after_the_plan, option, text
@@ -161,6 +164,7 @@ async def test_a_silent_node_is_not_taken_for_a_long_copy(opted_in, monkeypatch)
     assert now_s() - began_s < 120
 
 
+@pytest.mark.long
 async def test_a_planned_takeover_and_its_failback_are_no_trouble(opted_in):
     a, b, _ = opted_in
     troubles = set()
@@ -172,6 +176,7 @@ async def test_a_planned_takeover_and_its_failback_are_no_trouble(opted_in):
     assert troubles == {""}
 
 
+@pytest.mark.long
 async def test_a_failback_that_is_slow_to_arrive_is_only_lag(opted_in, monkeypatch):
     a, b, c = opted_in
     (await b.promote()).ok()

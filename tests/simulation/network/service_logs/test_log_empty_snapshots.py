@@ -35,7 +35,7 @@ def consume(*topics):
     return state
 
 
-@pytest.mark.long_except("over a gap")
+@pytest.mark.long
 @pytest.mark.parametrize("index", [10, 20], ids=["at the end", "over a gap"])
 async def test_what_it_covers_stays_until_it_is_replaced(opted_in, index):
     a, b, _ = opted_in
@@ -82,6 +82,7 @@ async def test_a_takeover_keeps_what_several_slips_cover(opted_in):
     assert (await b.read(21)).entries == entries(21, 22, term=4)
 
 
+@pytest.mark.long
 async def test_a_takeover_prefers_the_copy_with_the_replacement(opted_in):
     a, _, c = opted_in
     (await slip(a, 20)).ok()
@@ -116,6 +117,7 @@ async def test_only_a_checksum_from_the_caller_lets_it_trim(opted_in):
     await b.comes_to_hold(entries(1, 10))
 
 
+@pytest.mark.long_except("0000000000000000000000000000000000000000000000000000000000000000")
 @pytest.mark.parametrize("sha256", ["", "abc", "0" * 64])
 async def test_a_wrong_checksum_stores_no_snapshot(opted_in, sha256):
     a, *_ = opted_in
@@ -123,12 +125,14 @@ async def test_a_wrong_checksum_stores_no_snapshot(opted_in, sha256):
     assert (await a.read())["snapshot"] is None
 
 
+@pytest.mark.long
 async def test_another_uploads_trim_does_not_apply_to_a_slip(opted_in):
     a, *_ = opted_in
     await asyncio.gather(a.store_snapshot(entries(1, 4), trim="true"), slip(a, 10))
     assert (await a.read(5)).ok().entries == entries(5, 10)
 
 
+@pytest.mark.long_except("21")
 @pytest.mark.parametrize("index", [20, 21])
 async def test_a_consumer_that_loaded_it_gets_the_next_snapshot(opted_in, index):
     a, *_ = opted_in
@@ -140,6 +144,7 @@ async def test_a_consumer_that_loaded_it_gets_the_next_snapshot(opted_in, index)
     assert consume(a.records(a)) == entries(1, 23)
 
 
+@pytest.mark.long
 async def test_a_new_consumer_starts_from_what_it_covers(opted_in):
     a, b, _ = opted_in
     (await a.store_snapshot(entries(1, 4), trim="true")).ok()
@@ -161,7 +166,7 @@ async def test_entries_that_it_includes_can_be_repeated(opted_in):
     assert (await b.read(101)).entries == entries(101, 101)
 
 
-@pytest.mark.long_except("100-1", "8-2")
+@pytest.mark.long_except("8-2")
 @pytest.mark.parametrize(("index", "term"), [(100, 1), (8, 2), (10, 2)])
 async def test_one_with_a_wrong_index_or_term_can_be_discarded(opted_in, index, term):
     a, b, c = opted_in
@@ -197,6 +202,7 @@ async def test_discarding_it_strands_later_entries_only_with_force(opted_in):
     assert (await a.read(21, epoch=1)).entries == entries(21, 22)
 
 
+@pytest.mark.long
 async def test_a_takeover_prefers_a_node_that_keeps_what_it_covers(opted_in):
     a, *_ = opted_in
     (await slip(a, 20)).ok()

@@ -62,6 +62,7 @@ async def test_they_are_trimmed_up_to_the_snapshot_and_serve_a_failback(opted_in
     assert (reader.epoch.number, reader.index.last_index) == (3, 21)
 
 
+@pytest.mark.long_except("overwritten")
 @pytest.mark.parametrize("first", [13, 16], ids=["overwritten", "appended"])
 async def test_a_stranded_tail_stays(opted_in, first):
     a, b, c = opted_in
@@ -86,6 +87,7 @@ async def test_a_stranded_tail_stays(opted_in, first):
         await a.restart()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("loses_copy", [False, True])
 async def test_a_target_that_was_away_reports_no_gap(opted_in, loses_copy):
     a, b, c = opted_in
@@ -106,6 +108,7 @@ async def test_a_target_that_was_away_reports_no_gap(opted_in, loses_copy):
     (await a.append(entries(21, 21), wait="all")).ok()
 
 
+@pytest.mark.long
 async def test_what_is_left_never_becomes_the_log(opted_in):
     a, b, c = opted_in
     await append_each(a, entries(11, 12))
@@ -121,6 +124,7 @@ async def test_what_is_left_never_becomes_the_log(opted_in):
     assert (await c.promote(force=True)).status == 404
 
 
+@pytest.mark.long
 async def test_a_missing_permission_is_named(opted_in):
     a, b, _ = opted_in
     await append_each(a, entries(11, 12))
@@ -135,6 +139,7 @@ async def test_a_missing_permission_is_named(opted_in):
     await until(lambda: not kept(a, a, entries(1, 11)) and not a.troubles(), 60, "the trim")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("overwriter", "ab")
 async def test_the_stranded_range_outlasts_trims_and_takeovers(opted_in, overwriter):
     a, b, c = opted_in

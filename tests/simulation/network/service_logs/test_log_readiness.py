@@ -52,6 +52,9 @@ async def fill_the_target(a, b, _):
     await b.node.post("/logs/own", ENTRY | {"regions": []})
 
 
+@pytest.mark.long_except(
+    "halt-ForceNeeded", "add_an_older_node-FailoverUnsupported", "fill_the_target-InvalidChange"
+)
 @pytest.mark.parametrize(
     ("prepare", "refusal"),
     [

@@ -75,6 +75,7 @@ async def test_the_first_trim_after_a_failback_saves_them(opted_in):
     assert (await a.read(11, origin="a", epoch=1)).status == 404
 
 
+@pytest.mark.long
 async def test_nothing_is_saved_if_nothing_is_stranded(opted_in):
     a, *_ = opted_in
     await strand(opted_in, [])
@@ -82,7 +83,7 @@ async def test_nothing_is_saved_if_nothing_is_stranded(opted_in):
     assert not any(map(saved_topics, opted_in))
 
 
-@pytest.mark.long_except("true")
+@pytest.mark.long
 @pytest.mark.parametrize("trims", ["true", "false"])
 async def test_a_snapshot_that_includes_some_is_saved_too(opted_in, trims):
     a, *_ = opted_in
@@ -99,6 +100,7 @@ async def test_a_snapshot_that_includes_some_is_saved_too(opted_in, trims):
     assert (await a.restore(origin="a", epoch=1)).history == SHARED + STRANDED
 
 
+@pytest.mark.long
 async def test_entries_behind_an_empty_snapshot_are_saved(opted_in):
     a, *_ = opted_in
     await strand(opted_in, STRANDED, meanwhile=lambda: a.call("PUT", "/snapshot", index=20, term=2))
@@ -109,7 +111,7 @@ async def test_entries_behind_an_empty_snapshot_are_saved(opted_in):
     assert (await a.read(11, origin="a", epoch=1, covered="true")).ok().entries == STRANDED
 
 
-@pytest.mark.long_except("b")
+@pytest.mark.long
 @pytest.mark.parametrize("trimmer", "ab")
 async def test_each_of_several_failovers_keeps_its_own(opted_in, trimmer):
     a, *_ = opted_in
@@ -129,6 +131,7 @@ async def test_each_of_several_failovers_keeps_its_own(opted_in, trimmer):
     assert (await read_tail(a, 1, 11), await read_tail(a, 3, 11)) == (STRANDED, later)
 
 
+@pytest.mark.long
 async def test_a_copy_saves_them_if_their_origin_is_gone(opted_in):
     a, b, c = opted_in
     await strand(opted_in, STRANDED)

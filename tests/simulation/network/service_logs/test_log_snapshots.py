@@ -9,6 +9,7 @@ from tests.harness.simulated.service_logs.calls import TOPIC, entries
 from tests.harness.waiting import until
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("index", [11, 862], ids=["restore", "compaction"])
 async def test_a_snapshot_bridges_entries_that_were_never_shipped(opted_in, index):
     a, b, _ = opted_in
@@ -23,6 +24,7 @@ async def test_a_snapshot_bridges_entries_that_were_never_shipped(opted_in, inde
     assert (gone.status, gone.reason, gone["snapshot_index"]) == (410, "EntriesGone", index)
 
 
+@pytest.mark.long
 async def test_a_service_ships_only_its_commands(opted_in):
     a, b, _ = opted_in
     commands = entries(12, 20)[::2]
@@ -33,6 +35,7 @@ async def test_a_service_ships_only_its_commands(opted_in):
     assert (await b.read(11)).entries == commands
 
 
+@pytest.mark.long
 async def test_large_entries_outlast_a_trim_and_a_takeover(opted_in):
     a, b, c = opted_in
     # The first fills an append. With the later term, a takeover needs one byte more for it.
@@ -77,6 +80,7 @@ async def test_a_region_without_the_delete_permission_keeps_all_and_names_it(opt
     await until(lambda: first not in a.records(a) + b.records(a), 120, "the later trims")
 
 
+@pytest.mark.long_except("options0")
 @pytest.mark.parametrize("options", [{}, {"failover": True}])
 async def test_records_that_somebody_deleted_are_reported(world, options):
     a, *_ = world
@@ -90,6 +94,7 @@ async def test_records_that_somebody_deleted_are_reported(world, options):
     await until(a.troubles, 60, "a trouble")
 
 
+@pytest.mark.long
 async def test_a_long_poll_goes_on_after_a_takeover(opted_in):
     a, b, c = opted_in
     page = await c.read(11, wait_s=1)
@@ -106,6 +111,7 @@ async def test_a_long_poll_goes_on_after_a_takeover(opted_in):
         assert (page.entries, page["previous_checksum"]) == (entries(index, index), checksum)
 
 
+@pytest.mark.long
 async def test_a_long_poll_ends_when_what_it_read_is_overwritten(opted_in):
     a, b, _ = opted_in
     checksum = (await b.read())["next_checksum"]
@@ -117,6 +123,7 @@ async def test_a_long_poll_ends_when_what_it_read_is_overwritten(opted_in):
     assert (await asyncio.wait_for(polling, 2))["previous_checksum"] != checksum
 
 
+@pytest.mark.long
 async def test_a_slow_upload_does_not_replace_another_snapshot_of_its_index(opted_in):
     a, *_ = opted_in
     await opted_in.separate(a)

@@ -36,7 +36,7 @@ async def test_a_service_goes_on_elsewhere_and_its_old_leader_is_refused(opted_i
     assert (await a.read(11, origin="a", epoch=1)).entries == entries(11, 15, term=2)
 
 
-@pytest.mark.long_except("c")
+@pytest.mark.long
 @pytest.mark.parametrize("heir", "bc")
 async def test_entries_that_one_region_confirmed_spread_without_their_origin(opted_in, heir):
     a, _, c = opted_in
@@ -69,6 +69,7 @@ async def test_two_takeovers_in_a_cut_show_until_one_is_forced(opted_in):
     await until(lambda: "force" not in b.troubles() + c.troubles(), 60, "its end")
 
 
+@pytest.mark.long
 async def test_entries_that_were_sent_again_to_the_new_origin_are_not_stranded(opted_in):
     a, b, _ = opted_in
     await opted_in.separate(a)
@@ -81,6 +82,7 @@ async def test_entries_that_were_sent_again_to_the_new_origin_are_not_stranded(o
     assert (await a.read())["stranded"] == {"epoch": 1, "first_index": 14, "last_index": 15}
 
 
+@pytest.mark.long_except("kafka-False")
 @pytest.mark.parametrize(
     ("lost", "is_taken_over"),
     [("kafka", True), ("kafka", False), ("topic", False), ("end", False), ("start", False)],
@@ -111,6 +113,7 @@ async def test_an_origin_that_lost_its_data_takes_the_log_back(opted_in, lost, i
         await region.comes_to_hold(entries(1, 10) + entries(11, 12, term=2))
 
 
+@pytest.mark.long
 async def test_a_deleted_topic_does_not_begin_again_unnoticed(opted_in):
     a, b, _ = opted_in
     a.cluster.delete(TOPIC)
@@ -166,6 +169,7 @@ async def test_the_first_origins_residency_holds_after_a_takeover(world):
     assert not c.records(a) + c.records(b) + c.records(c)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("may_pass", [True, False])
 async def test_the_first_origins_residency_holds_for_regions_on_the_way(world, may_pass):
     a, b, _ = world
@@ -194,6 +198,7 @@ async def test_a_transfer_stops_when_residency_becomes_stricter(opted_in):
             _ = [record async for record in records]
 
 
+@pytest.mark.long
 async def test_no_checksum_goes_to_a_region_that_residency_excludes(world):
     a, b, c = world
     await a.restart(residency={"topics": {TOPIC: ["b"]}})
@@ -207,6 +212,7 @@ async def test_no_checksum_goes_to_a_region_that_residency_excludes(world):
     assert await checksums(c, a) == await checksums(c, b) == [False]
 
 
+@pytest.mark.long
 async def test_a_snapshot_of_entries_that_the_new_origin_lacks_is_stranded(opted_in):
     a, b, _ = opted_in
     await opted_in.separate(a)

@@ -39,6 +39,7 @@ def downgrade(region):
     node.logs.member.queries.handlers["service-log"] = answer_as_released
 
 
+@pytest.mark.long_except("NoTransactionsError")
 @pytest.mark.parametrize("error", [NoTransactionsError, KafkaAccessError])
 async def test_committed_entries_need_no_transactional_id(opted_in, monkeypatch, error):
     async def refuse(name, _partitions):
@@ -53,6 +54,7 @@ async def test_committed_entries_need_no_transactional_id(opted_in, monkeypatch,
     assert (added.status, replaced.status) == (200, 409)
 
 
+@pytest.mark.long
 async def test_a_hundred_appends_wait_at_once(opted_in):
     a, *_ = opted_in
     await opted_in.separate(a)
@@ -135,6 +137,7 @@ async def test_a_second_log_is_shown_and_cannot_opt_in(world):
     assert (await a.append(failover=True)).reason == "SecondLog"
 
 
+@pytest.mark.long
 async def test_a_log_without_targets_is_shown_and_stays_at_home(world):
     a, b, _ = world
 
@@ -145,6 +148,7 @@ async def test_a_log_without_targets_is_shown_and_stays_at_home(world):
     assert not b.records(a)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("setting", "value"),
     [("retention.ms", "604800000"), ("retention.bytes", "1000000"), ("cleanup.policy", "compact")],
@@ -225,6 +229,7 @@ async def test_a_deleted_origin_topic_is_shown_while_it_has_a_copy(opted_in):
     await until(lambda: not a.nodes[0].logs.status(), 60, "the end of the log")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("failover", [False, True])
 async def test_a_repeated_append_is_not_confirmed_by_a_deleted_copy(world, failover):
     a, b, _ = world
@@ -237,6 +242,7 @@ async def test_a_repeated_append_is_not_confirmed_by_a_deleted_copy(world, failo
     (await a.append(entries(1, 3), wait="all", wait_s=50)).ok()
 
 
+@pytest.mark.long
 async def test_errors_name_the_cause(opted_in):
     a, *_ = opted_in
     await opted_in.separate(a)
@@ -248,6 +254,7 @@ async def test_errors_name_the_cause(opted_in):
     assert cut_off["pending"]["b"].endswith("a has no link from b")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("pause_s", [0, 20])
 async def test_a_name_that_is_used_again_is_replicated_again(world, pause_s):
     a, b, c = world
@@ -272,6 +279,7 @@ async def test_a_name_that_is_used_again_is_replicated_again(world, pause_s):
     await c.comes_to_hold(entries(1, 2, term=2))
 
 
+@pytest.mark.long_except("options1")
 @pytest.mark.parametrize("options", [{}, {"wait": "all", "wait_s": 50}])
 async def test_a_client_repeats_an_append_after_silence_but_not_after_an_answer(opted_in, options):
     a, *_ = opted_in

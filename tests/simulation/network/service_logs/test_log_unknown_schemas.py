@@ -17,6 +17,7 @@ async def produce_unknown(region):
     await asyncio.sleep(3)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("failover", "heir"), [(True, "a"), (True, "b"), (False, "a")])
 async def test_only_a_forced_promotion_continues_the_history_before_it(world, failover, heir):
     a, *_ = world
@@ -54,6 +55,7 @@ async def test_only_a_forced_promotion_continues_the_history_before_it(world, fa
     assert a.records(a)[left["incomplete"]["offset"]] == UNKNOWN_RECORD
 
 
+@pytest.mark.long
 async def test_the_rest_outlasts_the_new_origins_trim(opted_in):
     a, b, _ = opted_in
     await produce_unknown(a)
@@ -72,6 +74,7 @@ async def test_the_rest_outlasts_the_new_origins_trim(opted_in):
     (await a.promote()).ok()
 
 
+@pytest.mark.long
 async def test_a_log_that_begins_with_it_can_go_on(world):
     a, b, _ = world
     a.cluster.create(TopicSpec(TOPIC, 1))
@@ -83,6 +86,7 @@ async def test_a_log_that_begins_with_it_can_go_on(world):
     await b.comes_to_hold(entries(1, 2))
 
 
+@pytest.mark.long
 async def test_clients_yield_the_history_and_then_raise(opted_in):
     a, b, _ = opted_in
 
@@ -135,6 +139,7 @@ async def test_a_read_past_the_readable_end_is_refused(opted_in):
     assert (await b.read(11, limit=0)).ok()["incomplete"]
 
 
+@pytest.mark.long
 async def test_force_opts_in_without_a_silent_target(world):
     a, _, c = world
     (await a.append(entries(1, 10), wait="all")).ok()

@@ -107,6 +107,7 @@ async def test_the_logs_of_an_evicted_origin_need_only_a_takeover(opted_in):
         assert (await region.node.read("/mirror/readiness"))["verdict"] == "ready"
 
 
+@pytest.mark.long
 async def test_a_region_that_is_only_unlisted_still_counts_in_a_takeover(opted_in):
     a, b, c = opted_in
     await unlist(c, a, b)
@@ -117,6 +118,7 @@ async def test_a_region_that_is_only_unlisted_still_counts_in_a_takeover(opted_i
     assert await problems(a) == []
 
 
+@pytest.mark.long_except("unlist")
 @pytest.mark.parametrize("take_out", [evict, unlist])
 async def test_the_commands_that_status_names_settle_topics_and_groups(take_out, tmp_path):
     world = LogWorld("ab", rare=RARE)
