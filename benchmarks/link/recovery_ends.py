@@ -69,8 +69,8 @@ def _look(receiver: LinkListener, seen: list[tuple[float, int, int]]) -> None:
 async def give(host: str, port: str, mib: str) -> None:
     """Ship a log until the parent ends."""
     region = node_region("a")
-    # A first byte of zero would announce a schema id, and such a value crosses no link.
-    pool = [b"\1" + os.urandom(RECORD_BYTES - 1) for _ in range(POOL)]
+    # A low first byte may announce a schema id, and such a value crosses no link.
+    pool = [b"\xff" + os.urandom(RECORD_BYTES - 1) for _ in range(POOL)]
     for partition in range(PARTITION_COUNT):
         count = (int(mib) << 20) // RECORD_BYTES // PARTITION_COUNT
         records = [NewRecord(b"%d" % n, pool[n % POOL]) for n in range(count)]

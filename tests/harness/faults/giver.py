@@ -23,8 +23,8 @@ APPENDED_MS = 1_790_000_000_000
 def record(partition: int, number: int) -> NewRecord:
     """Return a record that its place decides, and that does not shrink."""
     key = b"%d/%d" % (partition, number)
-    # A first byte of zero would announce a schema id, and such a value crosses no link.
-    return NewRecord(key, b"\1" + Random(key).randbytes(VALUE_BYTES - 1))
+    # A low first byte may announce a schema id, and such a value crosses no link.
+    return NewRecord(key, b"\xff" + Random(key).randbytes(VALUE_BYTES - 1))
 
 
 async def give(address: str, count: int, streams: int, bytes_per_s: float) -> None:

@@ -6,7 +6,7 @@ from tests.harness.faults.link_kills import KINDS, run_kills
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.long("state/test_kills.py and simulation/test_flows.py")
+@pytest.mark.long("simulation/test_flows.py")
 async def test_kills_lose_nothing_and_nothing_comes_twice() -> None:
     report = await run_kills(20, seed=1)
 

@@ -24,7 +24,7 @@ from tests.harness.tls_brokers import BrokerJvm, TlsBrokers
 from tests.harness.waiting import pause_s, until
 
 pytestmark = [
-    pytest.mark.long("test_regulated.py and web/test_replaced_credentials.py"),
+    pytest.mark.long("web/test_replaced_credentials.py"),
     pytest.mark.skipif(not shutil.which("javac"), reason="needs javac"),
     pytest.mark.timeout(900),
 ]

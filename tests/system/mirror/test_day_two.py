@@ -8,7 +8,7 @@ from tests.harness.regions import new_broker, running
 
 pytestmark = [
     pytest.mark.timeout(400),
-    pytest.mark.long("test_doctor.py and simulation/test_mirror_lost_positions.py"),
+    pytest.mark.long("simulation/test_mirror_doctor.py and test_mirror_lost_positions.py"),
 ]
 
 UNFIT_AS_TARGET = {

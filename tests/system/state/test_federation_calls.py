@@ -9,7 +9,7 @@ from tests.harness.releases import CURRENT
 from tests.harness.repository import ROOT
 
 
-@pytest.mark.long("test_two_tokens.py and test_service_calls.py")
+@pytest.mark.long("test_service_calls.py")
 def test_every_call_answers_as_the_example_says() -> None:
     subprocess.run(
         [sys.executable, "examples/02_federation.py"],
