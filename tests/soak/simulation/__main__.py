@@ -84,9 +84,7 @@ def check_schedules(seeds: range, jobs: int) -> dict[str, Any]:
         f"{faults.total():,} faults in {seconds:.1f} s: {len(seeds) / seconds:.1f} schedules/s"
     )
     failures = [failure(report) for report in reports if report.check]
-    for one in failures:
-        console.print(f"seed {one['seed']}: {one['what']}", markup=False, style="red")
-        console.print(f"  replay: {one['replay']}", markup=False)
+    _print_failures(failures)
     if len(reports) == 1:
         console.print(f"faults: {', '.join(reports[0].faults)}")
     return {
@@ -116,8 +114,7 @@ def check_mirror(seeds: range, jobs: int) -> dict[str, Any]:
         "overruns": sum(report.overruns for report in reports),
     }
     console.print(", ".join(f"{name} {value:,}" for name, value in found.items()))
-    for one in failures:
-        console.print(f"seed {one['seed']}: {one['what']}", markup=False, style="red")
+    _print_failures(failures)
     return found | {"failures": failures}
 
 
@@ -176,6 +173,7 @@ def check_mutants(seeds: range, jobs: int, *, record: bool) -> dict[str, Any]:
         f"{len(verdicts) - len(survived)} of {len(verdicts)} mutants killed; the clean cores "
         f"run the {len(clean)} schedules that killed them with {len(failures)} failures"
     )
+    _print_failures(failures)
     return {
         "mutants": len(verdicts),
         "survived": survived,
@@ -208,6 +206,12 @@ def failure(report: AnyReport) -> dict[str, Any]:
     if isinstance(report, GuardReport):
         replay = f"pytest {report.test_id}"
     return {"seed": report.seed, "what": report.what, "replay": replay}
+
+
+def _print_failures(failures: Iterable[dict[str, Any]]) -> None:
+    for broken in failures:
+        console.print(f"seed {broken['seed']}: {broken['what']}", markup=False, style="red")
+        console.print(f"  replay: {broken['replay']}", markup=False)
 
 
 def tracked(title: str, work: Callable[[T], R], items: Iterable[T], jobs: int) -> list[R]:
