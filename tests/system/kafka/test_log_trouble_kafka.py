@@ -16,9 +16,10 @@ from dwcp.demo.node import NodeProcess
 from schemas.errors import NodeError
 from schemas.registry import decode_event
 from streams.state.admin.offset_reset import accept
-from streams.state.admin.operators import dead_letters, replay_letter
+from streams.state.admin.operators import dead_letters
 from streams.state.snapshots.format import MANIFEST_KEY
 from streams.topics import REPLICA, SNAPSHOTS, STATE, TopicSettings, topic_specs
+from tests.harness.asking import until_document
 from tests.harness.polling import eventually
 from tests.harness.regions import new_broker, running
 from tests.harness.servers import call, pinned
@@ -185,18 +186,17 @@ async def test_retention_overrun_is_named_and_skipped(site: Site) -> None:
     await site.until_troubles()
 
 
-async def test_writes_to_added_partitions_are_replayed_after_a_restart(site: Site) -> None:
+async def test_writes_to_added_partitions_take_effect_after_a_restart(site: Site) -> None:
     for topic in (STATE, REPLICA):
         site.kafka.grow(topic, PARTITIONS + 2)
-    site.kafka.write(STATE, [b'{"entity": "late", "add": {"/n": 1}}'], PARTITIONS + 1)
+    last = site.written + 39  # `has_folded_all` expects only the latest numbers
+    site.kafka.write(STATE, [b'{"entity": "late", "add": {"/n": %d}}' % last], PARTITIONS + 1)
     await site.node.stop()
     await site.start_node()
-    await site.until_troubles(p3="PartitionCountChanged")
     await site.write(40)
     await until(site.has_folded_all, WAIT_S, "a new producer's writes")
 
-    async with site.log as log:
-        for name, letter in (await dead_letters(log)).items():
-            await replay_letter(log, name, letter)
     await site.until_troubles()
-    assert (await get_json(site.node.url, "/state/late"))["document"] == {"n": 1}
+    await until_document(site.node, "late", {"n": last})
+    async with site.log as log:
+        assert await dead_letters(log) == {}
