@@ -88,14 +88,7 @@ DAMAGE = {
 }
 
 
-@pytest.mark.long_except(
-    "older-none",
-    "older-lost keys",
-    "older-swapped values",
-    "older translated-none",
-    "older translated-lost keys",
-    "older translated-swapped values",
-)
+@pytest.mark.long_except("linked-swapped values", "direct-lost keys", "translated-none", "older*")
 @pytest.mark.parametrize("damage", DAMAGE)
 async def test_a_failback_and_verify_compare_whole_tables(loss, damage):
     await begin(loss, zip(map(windowed, range(3)), (ONE_GIB, EIGHT_GIB, ONE_GIB), strict=True))

@@ -298,7 +298,6 @@ async def test_nothing_waits_for_a_region_that_keeps_its_state_and_it_still_forw
         )
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("allowed", "holders"), [("", "a"), ("b", "ab"), ("bc", "abc")])
 @simulated
 async def test_the_origin_s_residency_holds_on_hops_that_have_no_rule(allowed, holders):

@@ -185,7 +185,6 @@ async def test_deleted_entities_leave_both_caches_and_a_long_cut_frees_them(monk
         await until_cached([])
 
 
-@pytest.mark.long
 async def test_a_forwarder_resumes_nothing_that_the_origin_now_withholds():
     names, edges = ("east", "hub", "west"), [("east", "hub"), ("hub", "west")]
     async with known_fleet(names, edges, gossip={"enabled": True}) as fleet:

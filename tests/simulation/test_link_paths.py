@@ -165,7 +165,7 @@ async def test_a_lost_control_connection_is_replaced_while_state_goes_on(world, 
         await pause_s(0.3)
 
 
-@pytest.mark.long_except("16-8000-27")
+@pytest.mark.long_except("1-*", "16-8000-27")
 @pytest.mark.parametrize(
     ("stream_count", "bytes_per_s", "busy_s"),
     [(1, 6_000, 14), (4, 16_000, 14), (16, 8_000, 27), (16, 32_000, 14)],
@@ -187,7 +187,6 @@ async def test_a_thin_link_behind_a_proxy_is_not_taken_for_lost(
     assert (logged(world, "link.up"), logged(world, "stream.lost")) == (1, 0)
 
 
-@pytest.mark.long
 async def test_a_path_that_pauses_causes_no_dial(world):
     proxy = Proxy(world["west"])
     await start(world)
@@ -290,7 +289,6 @@ async def start_on(world, first, second):
     await session_takes(world, first, 0)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("doomed_count", "bytes_per_s"), [(math.inf, None), (0, 8_000)])
 async def test_a_nearer_path_has_to_carry_data_too(world, doomed_count, bytes_per_s):
     main, nearer = Proxy(world["west"], 100), Proxy(world["west"], 5)

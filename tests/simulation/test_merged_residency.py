@@ -62,7 +62,6 @@ async def test_no_route_takes_it_to_an_excluded_region(residencies, reason):
     assert reason in row(line["c"], COPY)["reason"]
 
 
-@pytest.mark.long
 @simulated
 async def test_it_passes_no_excluded_region():
     line = await mirroring(LINE[:2], {"c": [Rule("a", MERGED)]}, a=patients_in("c"))

@@ -163,7 +163,6 @@ async def test_the_rule_is_stored_before_the_first_record(line):
     assert stored[0] == [f"{ORIGINS}{COPY}/{kafka.topic_id(COPY)}/a/payments"]
 
 
-@pytest.mark.long
 async def test_a_chain_passes_on_the_first_origins_rule_and_its_changes(line):
     await line.copy(only("b", "c"))
     assert await line.mirrored("c", "b", COPY) == "first"

@@ -1,14 +1,11 @@
 """The rarer ways by which state could leave a region."""
 
-import pytest
-
 from streams.state.repair.verifier import FIRST_S
 from tests.harness.simulated.topology import federate, simulated
 
 KEPT_AT_HOME = {"key_spaces": {"patients": ()}}
 
 
-@pytest.mark.long
 @simulated
 async def test_anti_entropy_brings_no_restricted_entity():
     pair = await federate(["ab"])

@@ -77,7 +77,6 @@ async def test_the_inputs_rule_binds_rows_at_a_third_region_and_after_removal():
         await far.shows({"a": ROW}, 60)
 
 
-@pytest.mark.long
 async def test_neither_a_row_nor_its_schema_goes_where_the_input_must_not():
     async with sites("east", "far") as (east, far):
         allow(east)

@@ -78,7 +78,6 @@ async def test_nothing_restricted_is_trained_on(sections, edges):
         assert b"Ann Example" not in baselines.directory.content(int(name or "0", 16))
 
 
-@pytest.mark.long
 async def test_one_that_was_trained_before_a_stricter_rule_is_not_sent():
     async with web_world(["east", "west"]) as world:
         east, west = world

@@ -109,7 +109,6 @@ async def test_sync_confirms_no_region_that_must_not_have_the_write() -> None:
             assert (await node.get(f"{path}&regions=west"))[0] == 400
 
 
-@pytest.mark.long_except("north-allowed0")
 @pytest.mark.parametrize(("ruler", "allowed"), [("north", ["east"]), ("east", ["west"])])
 async def test_sync_confirms_no_region_behind_one_that_passes_nothing_on(ruler, allowed):
     edges = [("east", "north"), ("north", "west")]
@@ -130,7 +129,6 @@ async def test_sync_confirms_no_region_behind_one_that_passes_nothing_on(ruler, 
         assert (await east.node.get("/federation/sync/vm/1?wait_s=50&regions=west"))[0] == 200
 
 
-@pytest.mark.long_except("1")
 @pytest.mark.parametrize("merge_rules", [1, 2])
 async def test_sync_confirms_no_clear_text_that_is_withheld(tmp_path, merge_rules):
     async with web_world(["east", "west"]) as world:
@@ -249,7 +247,6 @@ async def test_no_other_request_takes_a_restricted_id_to_a_region(path):
         assert "east" in (await west.node.read("/answers/state/vm/patients/1"))["answers"]
 
 
-@pytest.mark.long
 async def test_what_a_region_wrote_before_it_kept_its_state_is_not_shown_by_its_peer():
     async with web_world() as world:
         east = world.add_region("east")

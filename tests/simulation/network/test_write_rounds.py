@@ -121,7 +121,6 @@ async def check_against_twin(node, requests, outcomes, order):
     )
 
 
-@pytest.mark.long_except("0-1")
 @pytest.mark.parametrize("rules", [1, 2])
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 6))]

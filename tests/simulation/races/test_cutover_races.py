@@ -112,7 +112,7 @@ async def succeeds(command, work):
     return command.report.ok
 
 
-@pytest.mark.long_except("True-False")
+@pytest.mark.long_except("False-True", "True-False")
 @pytest.mark.parametrize("is_swapped", [False, True])
 @pytest.mark.parametrize("reaches_west", [False, True])
 async def test_an_abort_and_a_handover_never_both_succeed(world, reaches_west, is_swapped):

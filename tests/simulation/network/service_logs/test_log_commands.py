@@ -107,7 +107,6 @@ async def test_each_log_of_a_lost_region_gets_its_own_verdict(opted_in):
     (await b.append(entries(11, 11))).ok()
 
 
-@pytest.mark.long
 async def test_a_log_that_another_heir_has_taken_stays_there(opted_in):
     _, b, c = opted_in
     # c can learn of b's takeover only by asking a.

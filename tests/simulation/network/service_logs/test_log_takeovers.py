@@ -36,7 +36,7 @@ async def test_a_service_goes_on_elsewhere_and_its_old_leader_is_refused(opted_i
     assert (await a.read(11, origin="a", epoch=1)).entries == entries(11, 15, term=2)
 
 
-@pytest.mark.long
+@pytest.mark.long_except("c")
 @pytest.mark.parametrize("heir", "bc")
 async def test_entries_that_one_region_confirmed_spread_without_their_origin(opted_in, heir):
     a, _, c = opted_in
@@ -198,7 +198,6 @@ async def test_a_transfer_stops_when_residency_becomes_stricter(opted_in):
             _ = [record async for record in records]
 
 
-@pytest.mark.long
 async def test_no_checksum_goes_to_a_region_that_residency_excludes(world):
     a, b, c = world
     await a.restart(residency={"topics": {TOPIC: ["b"]}})
