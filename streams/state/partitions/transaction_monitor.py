@@ -61,7 +61,7 @@ class TransactionMonitor:
         return {**lag, self._region: lag.get(self._region, 0) + hidden} if hidden else {**lag}
 
     def cause(self, partition: int) -> str:
-        """Describe the transaction that holds a partition back; empty if none is known to."""
+        """Describe the transaction that holds a partition back; empty unless two checks saw it."""
         watch = self._watches.get(partition)
         # Under load, any single check finds one of our own transactions open.
         return watch.cause() if watch and watch.age_s else ""

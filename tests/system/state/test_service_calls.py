@@ -193,7 +193,6 @@ def test_go_client(regions):
     assert "nothing readable" in erased.stdout
 
 
-@pytest.mark.long("test_go_client")
 def test_go_fleet_runs_a_guest_once_whenever_its_service_dies():
     with go({}, GO, "test", "-count=1", "./examples/fleet") as tests:
         assert tests.wait() == 0
@@ -213,7 +212,7 @@ def fleet_hosts(regions, tmp_path):
 
 
 @pytest.mark.skipif(why_missing() is not None, reason=str(why_missing()))
-@pytest.mark.long("link/test_move_guest.py")
+@pytest.mark.long("the test above, and link/test_move_guest.py")
 async def test_go_fleet_moves_a_supervised_guest_while_its_service_is_dead(regions, fleet_hosts):
     async def reaches(*wanted):
         def is_reached(row):
