@@ -157,7 +157,7 @@ class Module:
         return self.status(), self.problems()
 
     async def prepare_stop(self) -> None:
-        """Prepare an orderly stop, while all modules still work."""
+        """Prepare an orderly stop, while all modules still work; the last module goes first."""
 
     async def hand_over(self) -> None:
         """Give up assigned work before the node leaves its group; the last module goes first."""

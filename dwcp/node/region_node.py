@@ -135,7 +135,7 @@ class RegionNode:
             for module in self._modules:
                 stack.push_async_callback(module.hand_over)
             await self._until(stop)
-            for module in self._modules:
+            for module in reversed(self._modules):
                 await module.prepare_stop()
         log.info("stopped", region=config.region)
 

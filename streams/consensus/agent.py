@@ -110,6 +110,17 @@ class GroupAgent:
                 await self._leave()
             await self._retries.pause(PAUSE_MAX_S)
 
+    async def resign(self) -> None:
+        """If this node leads, let another one do so; wait for that until `RESIGN_S`."""
+        if self._member is None or not self._member.is_leader:
+            return
+        self._member.resign()
+        self._wake.set()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(RESIGN_S):
+                while not self.leader_url:
+                    await self.changed.wait()
+
     async def ask(self, command: Command, timeout_s: float) -> Answer | None:
         """Let the group do something; only while this node leads.
 

@@ -7,6 +7,8 @@ first copy counts.
 
 A follower that has read nothing for `SILENCE_MS` claims the next term by an entry of its own. If
 another entry takes that index first, the claim is void and nothing has happened.
+
+A leader resigns by an entry that names no node. Then the others claim at once.
 """
 
 from collections.abc import Callable
@@ -74,6 +76,7 @@ class Member:
         self._sent_ms = now_ms
         self._sent_count = 0
         self._pause_ms = HEARTBEAT_MS  # from reading the last entry to writing the next
+        self._has_resigned = False
 
     @property
     def is_leader(self) -> bool:
@@ -104,6 +107,10 @@ class Member:
         self._waiting.remove(request)
         return True
 
+    def resign(self) -> None:
+        """Let the leader's next entry be its resignation. It leads again if no other node does."""
+        self._has_resigned = self.is_leader
+
     def resignation(self) -> Entry | None:
         """Return the last entry of a leader that stops, so that another one claims at once."""
         if not self.is_leader or self._sent is not None:
@@ -114,6 +121,12 @@ class Member:
         """Return the entry to write now, if any; the same again until it is settled."""
         if self._sent is not None:
             return self._sent
+        if self._has_resigned and self.is_leader:
+            self._sent = self.resignation()
+            return self._sent
+        if self._has_resigned and now_ms < self.due_ms:
+            return None
+        self._has_resigned = False
         if self.is_leader:
             if now_ms < self.due_ms:
                 return None
@@ -143,6 +156,8 @@ class Member:
         if answers is None:
             return []
         self._heard_ms = now_ms
+        if entry.node not in ("", self.node):
+            self._has_resigned = False
         asked, self._asked, self._sent = self._asked, [], None
         if entry.node == self.node:
             return self._answer(asked, answers)

@@ -1,6 +1,7 @@
 """The module of linearizable keys: a node's part in the consensus groups of its region."""
 
-from collections.abc import Iterator
+import asyncio
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Final
@@ -16,6 +17,7 @@ from streams.consensus.io.region_keys import RegionKeys
 from streams.consensus.io.topic import TopicLog, prepare_topics
 from streams.consensus.scopes import KeySpaces, Place, Scope
 from streams.monitoring.problems import Problem
+from streams.ownership.assignment import Owner
 from streams.web.consensus import KeyRoutes
 from streams.web.leader_calls import LeaderCalls
 
@@ -35,6 +37,7 @@ class ConsensusModule(Module):
         self._node = node
         self._state = state
         self._groups: dict[Scope, list[GroupAgent]] = {}
+        self._nodes: Callable[[], Mapping[str, Sequence[Owner]]] = dict
         spaces = KeySpaces(config.consensus.scopes, config.consensus.groups)
         self.keys = RegionKeys(spaces, self._groups, config.encryption.key_spaces)
 
@@ -75,8 +78,15 @@ class ConsensusModule(Module):
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
+        self._nodes = server.neighbours.nodes
         self.keys.leaders = LeaderCalls(server.forwarder)
         KeyRoutes(self.keys, self._state.global_keys).add_to(server.web)
+
+    async def prepare_stop(self) -> None:
+        """Let another node lead now: our partitions and clients will soon keep it busy."""
+        if any(len(nodes) > 1 for nodes in self._nodes().values()):
+            agents = self._groups.get(Scope.REGIONAL, ())
+            await asyncio.gather(*(agent.resign() for agent in agents))
 
     def status(self) -> Json:
         """See `Module`."""

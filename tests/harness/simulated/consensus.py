@@ -2,7 +2,7 @@
 
 What goes wrong: appends are lost, delayed or land twice; their acknowledgements are lost; a change
 of the broker's leader loses the unacknowledged tail and hides acknowledged records for a while;
-readers lag; nodes pause, crash, and start again from a snapshot; clocks jump.
+readers lag; nodes resign, pause, crash, and start again from a snapshot; clocks jump.
 
 A rule can be taken out, to see that it is needed.
 """
@@ -110,7 +110,7 @@ class World:
     def fault(self) -> None:
         """Let something happen to the cluster or a node."""
         node, log = self.dice.choice(self.nodes), self.log
-        kind = self.dice.choice(("broker", "pause", "crash", "clock"))
+        kind = self.dice.choice(("broker", "pause", "crash", "clock", "resignation"))
         if kind == "broker":
             del log.records[log.committed :]
             log.visible = max(0, log.committed - self.dice.randint(0, 3))
@@ -119,6 +119,8 @@ class World:
             node.paused_until_ms = self.now_ms + self.dice.randint(100, 6_000)
         elif kind == "crash":
             node.start()
+        elif kind == "resignation":
+            node.member.resign()
         else:
             node.jumped_ms += self.dice.randint(100, 3_600_000)
 

@@ -85,6 +85,44 @@ async def test_a_client_goes_on_with_another_node(nodes: list[WebNode]) -> None:
         assert (await keys.add("jobs/a", 1)).value == 2
 
 
+async def test_a_busy_leader_hands_the_keys_over_before_it_leaves_its_group(nodes):
+    leader, follower = nodes
+    leader.region.kafka.delay_s = lambda: 0.01  # so that an entry is always on its way
+    counts, leaders_at_leaving = [], []
+
+    async def note_leader(call):
+        if call.name == "group.leave" and not call.is_done:
+            leaders_at_leaving.extend(node for node in nodes if node.agent.is_leader)
+
+    async def count_until_stopped():
+        while leader.is_running:
+            async with asyncio.timeout(1):
+                status, answer = await follower.post("/kv/jobs/count", {"add": 1})
+            assert status == 200, answer
+            counts.append(answer["value"])
+
+    async with asyncio.TaskGroup() as clients:
+        for _ in range(4):
+            clients.create_task(count_until_stopped())
+        await pause_s(1)
+        leader.on_call = note_leader
+        await leader.stop()
+
+    assert leaders_at_leaving == [follower]
+    assert sorted(counts) == list(range(1, len(counts) + 1))
+
+
+async def test_a_leader_that_has_resigned_leads_again_if_no_other_node_does(nodes):
+    leader, follower = nodes
+    follower.kill()
+    await leader.agent.resign()
+
+    assert (await leader.post("/kv/jobs/count", {"add": 1}))[0] == 200
+    term = leader.agent.to_json()["term"]
+    await pause_s(10)
+    assert (leader.agent.is_leader, leader.agent.to_json()["term"]) == (True, term)
+
+
 async def test_what_cannot_be_promised_is_refused_or_says_its_age(nodes: list[WebNode]) -> None:
     async with Keys(nodes[1].url) as keys:
         await keys.put("jobs/a", 1)
