@@ -134,6 +134,7 @@ async def test_a_cluster_that_is_gone_is_in_doubt_until_forgotten(linked):
     assert not (await readiness(linked.target))["acl_doubts"]
 
 
+@pytest.mark.long
 async def test_unreadable_entries_do_not_stop_the_watch(linked):
     keys = ("", "[]", '["west", "topic", 1, false, "User:a", "*", "READ", true]')
     await save_settings(linked.target.log, {ADDED_ACLS + key: [1, "grant"] for key in keys})

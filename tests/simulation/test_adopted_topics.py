@@ -137,7 +137,7 @@ async def from_a_recreated_source(regions):
     await resume(regions, "earliest")
 
 
-@pytest.mark.long_except("beside_a_source_with_gaps", "with_an_open_transaction")
+@pytest.mark.long_except("with_an_open_transaction")
 @pytest.mark.parametrize(
     "hand_over",
     [
@@ -253,6 +253,7 @@ async def test_mirrormakers_file_does_not_shorten_it_either(mirrors, processes):
     assert has(b, FOR_EVER)
 
 
+@pytest.mark.long
 async def test_round_trips_do_not_turn_it_into_a_plain_copy(mirrors):
     flows = Loss(mirrors, is_direct=False)
     flows.options |= {"follow_settings": True}

@@ -285,6 +285,7 @@ async def test_an_older_home_cannot_vouch_for_the_state(regions, monkeypatch):
         assert "upgrade east" in report["warnings"][0]
 
 
+@pytest.mark.long
 async def test_a_silent_home_has_an_age_and_its_changelogs_are_named(regions):
     create(regions, CHANGELOG)
     async with standby(regions):

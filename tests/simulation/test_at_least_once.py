@@ -161,7 +161,7 @@ async def test_a_fault_at_any_request_loses_and_repeats_nothing(is_mixed, is_kil
     assert ("EndTxn" in requests) == is_mixed
 
 
-@pytest.mark.long_except("0", "1")
+@pytest.mark.long_except("1")
 @pytest.mark.parametrize("seed", range(6))
 def test_lost_requests_and_nodes_that_outlive_their_share_lose_nothing(seed):
     schedule = Schedule(

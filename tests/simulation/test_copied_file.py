@@ -162,6 +162,7 @@ async def test_a_copy_among_the_listed_addresses_gets_no_session(west_settings):
         assert [state for _, state, _ in links(east, "links_out")] == ["up", "refused"]
 
 
+@pytest.mark.long
 async def test_a_copy_of_another_protocol_leaves_the_status_alone(monkeypatch):
     async with new_world() as world:
         await mirroring(world)

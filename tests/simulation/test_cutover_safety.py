@@ -42,7 +42,7 @@ async def damage(regions, cause):
     await pause_s(40)
 
 
-@pytest.mark.long_except("ForeignRecords-direct")
+@pytest.mark.long
 @either_route
 @pytest.mark.parametrize("cause", DAMAGES)
 async def test_a_warning_that_fails_the_drill_stops_it_before_the_fence(locked, is_direct, cause):

@@ -47,7 +47,7 @@ async def test_idle_and_empty_topics_pass(regions, is_direct, options):
         assert counts(await drill(regions)) == (0, 0, 0, [])
 
 
-@pytest.mark.long_except("")
+@pytest.mark.long
 @pytest.mark.parametrize("words", ["", "c d"])
 async def test_reversed_topics_pass(linked, words):
     await add(linked, "empty", 2)

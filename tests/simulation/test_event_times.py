@@ -89,7 +89,7 @@ def world_of(names, merge_rules):
     return World(names, settings=settings, rare=Timers.BESIDE_STATE)
 
 
-@pytest.mark.long_except("2")
+@pytest.mark.long
 @pytest.mark.parametrize("merge_rules", [1, 2])
 async def test_the_later_event_wins(merge_rules):
     async with world_of(["east", "west"], merge_rules) as world:

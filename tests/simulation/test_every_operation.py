@@ -152,6 +152,7 @@ async def test_a_node_serves_just_the_declared_operations():
     assert served == {operation.name for operation in all_operations()}
 
 
+@pytest.mark.long_except("operate", "state")
 @pytest.mark.parametrize("area", AREAS)
 async def test_wrong_requests_and_dry_runs_do_no_harm(area):
     async with full_stage(area) as stage:
@@ -182,6 +183,7 @@ async def test_a_dry_run_that_is_carried_out_is_noticed():
     assert "a refusal or dry run changes shapes at east-0" in in_memory
 
 
+@pytest.mark.long
 async def test_the_head_of_a_stream_has_no_body():
     async with full_stage("state") as stage:
         url = urlsplit(stage.world["east"].node.url)

@@ -33,7 +33,7 @@ def effects(report, choice):
     return {name: (effect.would_repeat, effect.would_skip) for name, effect in groups.items()}
 
 
-@pytest.mark.long_except("4", "5")
+@pytest.mark.long_except("5")
 @pytest.mark.parametrize("seed", [4, 5, 9, 10, 17, 22])
 def test_random_round_trips_keep_their_promises(seed):
     assert run_round_trips(seed)[1] == ""
@@ -202,7 +202,7 @@ async def test_each_record_is_appended_once_if_no_commit_is_answered(
     assert loss.read("west") == f"x=old y=old {appended}"
 
 
-@pytest.mark.long_except("replay")
+@pytest.mark.long
 @either_choice
 async def test_a_write_that_passes_the_fence_is_not_overwritten(loss, monkeypatch, choice):
     await loss.begin("x=old", COMPACTED)
@@ -215,7 +215,7 @@ async def test_a_write_that_passes_the_fence_is_not_overwritten(loss, monkeypatc
     assert loss.table("east") == loss.table("west") == "x=newest"
 
 
-@pytest.mark.long_except("skip-u-y= x=old v=-direct")
+@pytest.mark.long
 @either_route
 @pytest.mark.parametrize(
     ("choice", "unknown", "appended"), [("replay", "uy", "x=lost v="), ("skip", "u", "y= x=old v=")]
@@ -252,6 +252,7 @@ async def test_records_that_have_expired_in_the_survivor_need_the_operators_word
     assert (loss.read("west"), loss.read("east")) == ("z=away", "x=old x=lost z=away")
 
 
+@pytest.mark.long
 async def test_a_key_that_has_moved_to_a_new_partition_is_not_replayed(loss):
     def grow():
         loss.regions.west.grow("t", 2)
@@ -409,6 +410,7 @@ async def test_records_that_vanish_during_the_appends_are_not_passed_over(loss, 
     assert loss.read("west") == "y=old x=1"
 
 
+@pytest.mark.long
 async def test_compaction_of_superseded_stranded_records_stops_nothing(loss, monkeypatch):
     await loss.begin("y=old", COMPACTED)
     await loss.lose("x=1 y=1 y=2")

@@ -60,7 +60,7 @@ async def test_a_plan_compares_keys_and_registers_nothing(loss):
     assert (planned.rewritten_keys.count, planned.outcomes["replay"].appends) == (1, 1)
 
 
-@pytest.mark.long_except("skip-None-False")
+@pytest.mark.long
 @pytest.mark.parametrize("is_older_command", [False, True])
 @pytest.mark.parametrize(("choice", "value"), [("replay", b"lost"), ("skip", None)])
 async def test_appended_records_have_registered_ids(loss, choice, value, is_older_command):

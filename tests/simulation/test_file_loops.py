@@ -107,7 +107,7 @@ async def test_without_marks_prefixes_end_by_their_names(processes):
     assert "loop" in (await processes.rows(mirror))["s1.s0.t"]["reason"]
 
 
-@pytest.mark.long_except("2-hidden")
+@pytest.mark.long
 @pytest.mark.parametrize("marks", ["read", "read after a race", "hidden"])
 @pytest.mark.parametrize("size", [2, 3])
 async def test_a_ring_of_empty_topics_with_one_name_is_opened(processes, request, size, marks):

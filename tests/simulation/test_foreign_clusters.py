@@ -18,6 +18,7 @@ async def move_name(faults):
     await faults.bootstrap_name_moves(Hit(faults.world["east"], 0, 0, faults.dice))
 
 
+@pytest.mark.long
 def test_all_promises_are_kept_while_a_name_is_moved(monkeypatch):
     monkeypatch.setattr(Faults, "use", move_name)
     report = run_together(1)

@@ -219,6 +219,7 @@ async def test_no_region_is_told_to_evict_one_that_answers_but_cannot_dial():
     assert "answers" not in line["b"].origin("a")["reason"]
 
 
+@pytest.mark.long
 @simulated
 async def test_both_ends_of_a_slow_state_transfer_name_it(monkeypatch):
     take = StateTaker.take

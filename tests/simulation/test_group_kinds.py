@@ -138,6 +138,7 @@ async def test_an_older_peer_is_not_told_of_our_own_group(regions):
         assert [*reply["groups"]] == ["billing"]
 
 
+@pytest.mark.long
 async def test_a_group_that_reads_only_our_own_topics_copy_is_named(regions):
     await regions.stop(regions.source, regions.target)
     async with (

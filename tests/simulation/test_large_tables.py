@@ -106,6 +106,7 @@ async def test_compaction_after_the_promotion_neither_makes_nor_hides_a_differen
     assert await loss.verdict() == ("at risk" if is_damaged else "ready")
 
 
+@pytest.mark.long
 async def test_a_repeated_command_compares_after_a_restart(loss):
     _, running = await until_promoted(loss)
     await pause_s(5)
@@ -142,6 +143,7 @@ async def test_tables_that_cannot_be_read_are_not_ready_until_that_is_accepted(l
     assert await loss.verdict() == "ready"
 
 
+@pytest.mark.long
 async def test_verify_fails_if_a_table_cannot_be_read(loss):
     await loss.come_back(30, stranded="replay")
     loss.write("east", "z=new")
@@ -154,6 +156,7 @@ async def test_verify_fails_if_a_table_cannot_be_read(loss):
     assert "were not compared" in result["known_differences"][0]
 
 
+@pytest.mark.long
 async def test_a_table_that_always_fails_late_is_given_up(loss, monkeypatch):
     monkeypatch.setattr(table_scans, "REWRITTEN_MAX", 1)
     del loss.regions.west._partition("t", 0).records[30]
@@ -166,7 +169,7 @@ async def test_a_table_that_always_fails_late_is_given_up(loss, monkeypatch):
     assert await loss.verdict() == "at risk"
 
 
-@pytest.mark.long_except("60-30-faster than they are read")
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("retention_s", "age_s", "result"),
     [(3_600, 3_570, "equal"), (3_600, 0, "different"), (60, 30, "faster than they are read")],

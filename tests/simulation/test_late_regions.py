@@ -63,6 +63,7 @@ async def test_a_region_of_two_nodes_is_added_under_writes(wire, rules, merge_ru
     await world.agree(wire, "abn")
 
 
+@pytest.mark.long
 @simulated
 async def test_what_the_first_giver_lacks_is_awaited_across_a_restart(wire):
     world = await aged(MESH, ONLY_TO_NEW, 2)
@@ -144,6 +145,7 @@ async def test_a_replacement_waits_for_the_last_holder_but_not_for_what_is_lost(
     await world.agree(wire)
 
 
+@pytest.mark.long
 @simulated
 async def test_two_regions_do_not_wait_for_each_other_s_copy_of_what_is_lost(wire):
     world = await enter(Aged([*MESH, "ax", "bx"], {"x": {"patients": ["a", "n"]}}))
@@ -355,6 +357,7 @@ async def test_an_overdue_entity_is_unheard_for_a_grace_after_a_transfer():
     assert store.absence(store.get("patients/ann")) is Absence.EXPIRED
 
 
+@pytest.mark.long
 @simulated
 async def test_a_large_partition_comes_in_several_parcels_of_several_chunks(wire):
     world = await aged(["an"], ONLY_TO_NEW)

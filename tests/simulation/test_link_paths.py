@@ -119,6 +119,7 @@ async def test_each_loss_costs_little_also_on_a_long_path_or_under_a_rate_limit(
     assert await crossing_s(world, LARGE) < STALL_S_MAX + 2 * doomed_count
 
 
+@pytest.mark.long
 async def test_without_any_data_stream_small_changes_pass_and_a_stall_is_shown(world):
     proxy = Proxy(world["west"])
     await start(world)

@@ -59,7 +59,7 @@ async def test_a_node_is_lost(east, fault, slot):
         await pause_s(SESSION_TIMEOUT_S + MARGIN_S)
 
 
-@pytest.mark.long_except("0")
+@pytest.mark.long
 @pytest.mark.parametrize("parity", [0, 1])
 async def test_a_broker_is_lost(east, parity):
     cluster = east.cluster

@@ -117,6 +117,7 @@ async def test_resume_says_that_a_silent_node_may_have_stopped_partitions(region
             await regions.ask(regions.target, "/mirror/resume", rule | {"at": "latest"})
 
 
+@pytest.mark.long
 async def test_all_moves_the_rules_last_and_comes_back(regions, move):
     await regions.add_node()
     regions.east.create(TopicSpec("u", 2))

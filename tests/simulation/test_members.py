@@ -80,6 +80,7 @@ async def test_an_unlisted_region_is_named_wherever_its_changes_arrive_and_can_b
     assert warnings(a, "region_unlisted") == warnings(b, "region_unlisted") == ""
 
 
+@pytest.mark.long
 @simulated
 async def test_a_region_takes_part_until_its_last_neighbour_removes_it():
     world = await federate(["ab", "bc"])
@@ -109,6 +110,7 @@ async def test_a_region_takes_part_until_its_last_neighbour_removes_it():
     assert last <= a.entities() == b.entities() == world.written - late
 
 
+@pytest.mark.long
 @simulated
 async def test_commands_end_no_session_of_another_region():
     world = await converged(["ab", "bc"])

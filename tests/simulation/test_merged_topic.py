@@ -563,7 +563,7 @@ async def test_added_partitions_stay_empty_and_stop_no_publisher(region):
     assert region.cluster.offsets(topics.MERGED)[-1] == (0, 0)
 
 
-@pytest.mark.long_except("0")
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 async def test_kills_zombies_and_aborts_at_random(region, seed):
     region.dice.seed(seed)

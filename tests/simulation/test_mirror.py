@@ -15,7 +15,7 @@ FOUND = [
 ]
 
 
-@pytest.mark.long_except("0", "2")
+@pytest.mark.long_except("0")
 @pytest.mark.parametrize("seed", range(6))
 def test_each_record_arrives_once_and_in_order(seed: int) -> None:
     assert not run_mirror(seed).check

@@ -15,6 +15,7 @@ RING = [*LINE, "da"]
 CHAIN = {"b": [Rule("a", "orders")], "c": [Rule("b", "a.orders")], "d": [Rule("c", "b.a.orders")]}
 
 
+@pytest.mark.long
 @simulated
 async def test_exact_rules_form_a_chain_that_does_not_loop_back():
     back = {"a": [Rule("d", "c.b.a.orders")], "b": [*CHAIN["b"], Rule("c", "b.a.orders")]}

@@ -238,6 +238,7 @@ async def test_an_old_position_whose_records_were_lost_does_not_stop_a_reversal(
     assert (regions.read(regions.west), verdict(regions.target)) == ("a b c y", ("up",))
 
 
+@pytest.mark.long
 async def test_a_topic_that_is_promoted_before_its_reversal_has_begun_lists_the_rest(regions):
     await mirrored(regions)
     await promote(regions)
@@ -320,6 +321,7 @@ async def command(mirror, action, source, topic="*"):
     return report
 
 
+@pytest.mark.long
 async def test_a_restored_topic_goes_back_to_the_first_file_without_a_repeat(processes):
     a, b, opposite = await lost(processes, "delete")
     await processes.rows(opposite)

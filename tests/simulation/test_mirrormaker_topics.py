@@ -163,6 +163,7 @@ async def test_a_truncated_mirror_topic_withdraws_its_checkpoints(regions):
     assert checkpoints(regions)["g", *COPY].downstream == 0
 
 
+@pytest.mark.long
 async def test_deleted_topics_come_back_and_stray_records_do_no_harm(regions):
     await begin(regions)
     for topic in (CHECKPOINTS, *HEARTBEATS):

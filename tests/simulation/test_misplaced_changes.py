@@ -446,6 +446,7 @@ async def test_a_salvage_saves_a_misplaced_change_once():
     assert "misplaced" in reason
 
 
+@pytest.mark.long
 async def test_counters_end_exact_in_both_regions_and_status_names_the_remedy():
     dice, entity_ids = Random(0), [f"vm-{number}" for number in range(6)]
     async with World(["east", "west"], node_count=2, settings=LEAN) as world:

@@ -165,6 +165,7 @@ async def test_a_node_that_the_balancer_lacks_is_named_at_both_ends(world):
     assert not session.ended.is_set()
 
 
+@pytest.mark.long
 async def test_streams_and_probes_find_their_node_beside_a_silent_one(world):
     east, west = world
     west.node_count = 3
@@ -223,6 +224,7 @@ async def test_a_dropped_link_lowers_no_counter_and_a_path_keeps_no_old_figures(
     assert [name for name, count in before.items() if after.get(name, -1) < count] == []
 
 
+@pytest.mark.long
 async def test_one_node_gets_the_whole_rate_limit_and_several_share_it(world):
     east, west = world
     east.configure(link={"pacing_mbit_s": 0.4})

@@ -166,6 +166,7 @@ async def test_long_after_a_reverse_it_follows_only_what_deletes_nothing(topic, 
     assert "from LogAppendTime to CreateTime" in str(answer["notes"])
 
 
+@pytest.mark.long
 async def test_a_policy_that_would_delete_records_is_left_to_the_operator(topic):
     policy = {"cleanup.policy": "delete"}
     await topic.begin("x=old", {"cleanup.policy": "compact"})
@@ -351,6 +352,7 @@ async def test_a_replay_keeps_timestamps_and_gives_the_settings_back(topic, monk
     assert topic.has("west", STAMPED)
 
 
+@pytest.mark.long
 async def test_an_abort_gives_back_what_an_interrupted_replay_has_overridden(topic, monkeypatch):
     def fail():
         topic.regions.west.refused_settings = {*STAMPED}

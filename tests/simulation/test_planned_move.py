@@ -54,7 +54,7 @@ async def test_it_carries_out_the_plan_that_it_shows(locked, is_direct):
     assert "DENY WRITE on topic t for User:shop in east" in [change["new"] for change in audited]
 
 
-@pytest.mark.long_except("3")
+@pytest.mark.long
 @pytest.mark.parametrize("answers", range(3, REQUESTS + 1))
 async def test_it_continues_after_a_kill_at_any_request(linked, answers):
     count = itertools.count(1)
@@ -181,6 +181,7 @@ async def test_a_forced_promotion_lifts_the_fence_without_the_other_region(linke
     assert await stored(linked.east) == acls(*APPLICATIONS)
 
 
+@pytest.mark.long
 async def test_a_pattern_takes_the_topics_that_are_left_and_those_that_appear(linked):
     await enforce(linked.east, "shop WRITE topic *")
     await linked.target.rule_store.save([Rule("east", "u*", same_name=True)])
@@ -256,6 +257,7 @@ async def test_a_moved_group_may_read_its_other_topics(linked):
     assert acls("billing READ topic u") <= await stored(linked.west)
 
 
+@pytest.mark.long
 async def test_a_group_that_failed_over_first_gets_its_rights(linked):
     await pause_s(15)
     assert (await linked.ask(linked.target, "/mirror/failover", {"group": "billing"}))["moved"]
@@ -285,6 +287,7 @@ async def test_an_abort_leaves_a_group_that_another_cutover_moved(linked):
     assert linked.target.homes.region_of("billing") == "west"
 
 
+@pytest.mark.long
 async def test_a_late_problem_stops_it_before_the_promotion(linked):
     await enforce(linked.east, "shop WRITE topic *")
     await enforce(linked.west, "deny shop WRITE topic u")

@@ -74,6 +74,7 @@ def hold_settings(node):
     return released
 
 
+@pytest.mark.long
 async def test_a_node_whose_file_lacks_a_rule_follows_it(world):
     a, b = world
     await world.start()
@@ -106,6 +107,7 @@ async def test_state_waits_while_one_node_keeps_it_private(world):
     assert await served(b) == ids("orders")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("file", [STRICT, pytest.param(PRIVATE, marks=SIMILAR)])
 async def test_a_node_that_cannot_read_the_announcement_ships_no_change(world, file):
     a, b = world
@@ -169,6 +171,7 @@ async def test_a_running_node_cannot_be_retired(world):
     assert restricts(loose)
 
 
+@pytest.mark.long
 async def test_a_rolling_restart_loosens_a_rule(world):
     a, b = world
     first, second, _ = await asyncio.gather(add_node(a, **STRICT), add_node(a, **STRICT), b.start())

@@ -58,6 +58,7 @@ def held(region):
     return causes(region, "restricted_data_held")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("origin_rules", [{"cards": []}, also({"patients": ["c"]})])
 @simulated
 async def test_a_stricter_forwarder_stops_at_a_change_that_the_origin_s_link_can_bring(
@@ -139,6 +140,7 @@ async def ends_with(world, name, document):
     await world.until(is_whole, 90, "the value, without a warning")
 
 
+@pytest.mark.long
 @simulated
 async def test_a_rule_for_another_key_space_does_not_hide_a_forwarded_gap():
     world = await enter(Aged(["ab", "bn"], {name: {"patients": [], "cards": []} for name in "ab"}))
@@ -159,6 +161,7 @@ async def test_a_rule_for_another_key_space_does_not_hide_a_forwarded_gap():
     assert not incomplete(world["n"])
 
 
+@pytest.mark.long
 @simulated
 async def test_a_gap_behind_a_forwarder_that_publishes_none_is_reported(monkeypatch):
     monkeypatch.setattr("streams.state.gossip.directory_store.published_gaps", lambda *_: {})
@@ -203,6 +206,7 @@ async def replaced(*, has_expired):
     return world
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_expired", [True, also(value=False)])
 @simulated
 async def test_a_replacement_warns_of_an_evicted_region_s_writes_until_they_are_written_again(
@@ -230,6 +234,7 @@ async def test_an_operator_can_accept_that_an_evicted_region_s_changes_are_missi
     assert not incomplete(world["n"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("remedy", ["write again", also("equal rules")])
 @simulated
 async def test_a_giver_s_own_write_that_a_forbidden_one_replaced_is_reported(remedy):
@@ -415,6 +420,7 @@ async def test_a_region_names_what_it_may_no_longer_hold_until_it_drops_that():
     assert b.entities() == world["a"].entities()
 
 
+@pytest.mark.long
 @simulated
 async def test_clear_text_that_came_before_it_was_withheld_is_named(tmp_path):
     world = await enter(Aged(["ab"], {}))
@@ -519,6 +525,7 @@ async def test_a_removed_rule_degrades_no_region_while_the_refill_is_on_its_way(
     assert [causes(region, "state_differed") for region in world] == ["", ""]
 
 
+@pytest.mark.long
 @simulated
 async def test_dropping_excluded_values_restores_nothing_that_their_writer_removed():
     world = await enter(Aged(["ab"], {}))

@@ -197,6 +197,7 @@ async def test_the_peer_with_the_new_history_does_not_repair_the_old_one():
     assert_alarm(ring["c"])
 
 
+@pytest.mark.long
 @simulated
 async def test_a_dry_run_shows_who_has_taken_the_new_history():
     ring = await split_histories(100)

@@ -94,6 +94,7 @@ async def test_a_region_without_peers_switches_and_does_not_switch_back():
     assert "does not switch back" in switches["a"].to_json()["notes"][0]
 
 
+@pytest.mark.long
 @simulated
 async def test_an_entry_from_before_a_rollback_does_not_count():
     federation = await federate(["ab"])

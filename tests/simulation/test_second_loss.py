@@ -71,7 +71,7 @@ async def test_until_the_handover_the_survivor_aborts_alone(loss, route):
     assert await loss.verdict() == "ready"
 
 
-@pytest.mark.long_except("direct-west/mirror/reverse")
+@pytest.mark.long
 @pytest.mark.parametrize("route", ["east/mirror/promote", "west/mirror/reverse"])
 async def test_after_the_handover_it_is_a_new_loss(loss, route):
     await killed_after(loss, route)
@@ -110,7 +110,7 @@ async def test_a_planned_cutover_is_taken_back_in_the_same_way(protected):
     assert loss.read("west", "billing") == "b T"
 
 
-@pytest.mark.long_except("linked")
+@pytest.mark.long
 async def test_a_running_command_loses_against_an_abort_that_its_target_missed(loss):
     loss.regions.west.groups_with_members.add("billing")
 
@@ -202,7 +202,7 @@ async def test_a_forced_promotion_lifts_the_fence_before_the_mirror_back_runs(lo
     assert loss.read("west") == "a b S T"
 
 
-@pytest.mark.long_except("linked")
+@pytest.mark.long
 async def test_a_topic_that_both_regions_have_promoted_is_at_risk(loss):
     await killed_after(loss, "east/mirror/promote")
 

@@ -32,7 +32,7 @@ async def wait_for_consumers(loss, *writes, **fields):
     loss.regions.west.groups_with_members.clear()
 
 
-@pytest.mark.long_except("direct-skip--False")
+@pytest.mark.long
 @pytest.mark.parametrize("transactions", [True, False])
 @pytest.mark.parametrize(("choice", "appended"), [("replay", " S X Y"), ("skip", "")])
 async def test_a_stray_write_is_a_stranded_record(loss, choice, appended, transactions, tmp_path):
@@ -82,7 +82,7 @@ async def test_a_stray_write_needs_a_choice_like_any_stranded_record(loss):
     assert loss.read("east", "billing") == "X"
 
 
-@pytest.mark.long_except("linked")
+@pytest.mark.long
 async def test_one_command_replays_one_topic_of_a_group_and_skips_another(loss):
     def resend():
         loss.regions.east.write("resent", "R")
@@ -105,7 +105,7 @@ async def test_one_command_replays_one_topic_of_a_group_and_skips_another(loss):
     assert loss.kafka["east"].unread("billing", "resent") == {0: {}}
 
 
-@pytest.mark.long_except("direct-named0-1")
+@pytest.mark.long
 @pytest.mark.parametrize(("named", "last"), [([], "1"), (["*-changelog=replay"], "2")])
 async def test_a_changelog_is_skipped_unless_it_is_named(loss, named, last):
     changelog = "billing-counts-changelog"
@@ -273,7 +273,7 @@ async def test_a_stray_write_in_an_empty_or_new_partition_is_stranded(loss, shar
     assert await loss.verdict() == "ready"
 
 
-@pytest.mark.long_except("direct")
+@pytest.mark.long
 async def test_a_key_that_resume_has_passed_over_is_not_deleted(loss):
     await loss.begin("y=old", SHORT_LIVED)
     loss.write("east", "x=old")
@@ -355,7 +355,7 @@ async def test_the_proof_covers_tables_from_the_outage(loss, topic, partition):
     assert await loss.verdict() == "at risk"
 
 
-@pytest.mark.long_except("linked-settings0")
+@pytest.mark.long
 @pytest.mark.parametrize("settings", [{}, COMPACTED])
 async def test_a_topic_from_the_outage_is_fenced_and_its_stray_writes_are_replayed(loss, settings):
     for region in ("east", "west"):

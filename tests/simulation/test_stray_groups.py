@@ -58,7 +58,7 @@ def commit_without_joining(east):
     return "billing"
 
 
-@pytest.mark.long_except("direct-restart_the_consumers")
+@pytest.mark.long
 @pytest.mark.parametrize(
     "consume", [start_a_new_group, restart_the_consumers, commit_without_joining]
 )

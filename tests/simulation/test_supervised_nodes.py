@@ -39,6 +39,7 @@ async def recovers(node, within_s):
     await node.world.until(lambda: not causes(node), within_s, "health")
 
 
+@pytest.mark.long_except("capacity")
 @pytest.mark.parametrize("method", ["learn", "capacity"])
 async def test_a_bug_in_forecasts_degrades_only_that_module_of_that_node(method):
     async with World(["east", "west"], settings=SMALL | {"forecast": ON}) as world:

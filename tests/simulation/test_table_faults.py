@@ -60,7 +60,7 @@ async def test_rows_behind_an_open_transaction_count_as_lag(east):
     assert not east.troubles()
 
 
-@pytest.mark.long_except("21")
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(20, 36))
 async def test_two_regions_agree_with_the_model_after_a_storm(seed):
     await run_schedule(seed, is_brief=True)

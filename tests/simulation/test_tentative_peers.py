@@ -37,7 +37,7 @@ async def read_fresh(client):
     return [await client.get(f"vm-{n}", max_staleness_s=3, on_stale="fail") for n in range(8)]
 
 
-@pytest.mark.long_except("one node")
+@pytest.mark.long
 @pytest.mark.parametrize("node_count", [1, 2], ids=["one node", "two nodes"])
 async def test_it_counts_from_its_first_answer_on_all_nodes_and_after_restarts(node_count):
     async with three_regions() as world:

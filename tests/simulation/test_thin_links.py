@@ -98,7 +98,7 @@ async def test_a_record_that_outlasts_every_timeout_crosses_once(sessions, route
     assert (await ThinMirror(sessions, route).copy([5_000_000], 64_000)).share >= 0.85
 
 
-@pytest.mark.long_except("12")
+@pytest.mark.long
 @pytest.mark.parametrize("partitions", [1, PARTITIONS])
 async def test_batches_of_uneven_size_are_not_fetched_twice(sessions, partitions):
     sizes = random.Random(1).choices(range(20_000, 200_000), k=60)
@@ -141,6 +141,7 @@ async def test_commits_that_become_slow_are_not_taken_for_a_thin_link(sessions, 
     assert (await mirror.copy([size] * (16_000_000 // size), FAST)).took_s < 45
 
 
+@pytest.mark.long
 async def test_a_slow_first_commit_leaves_no_long_queue(sessions):
     mirror = ThinMirror(sessions, "linked link")
     send = mirror.broker.send

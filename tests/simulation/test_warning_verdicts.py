@@ -191,6 +191,7 @@ async def test_a_failing_trim_check_recovers_and_hides_no_known_trim(regions, is
         assert await warnings_after_a_while(regions) == ["TargetTrimmed"]
 
 
+@pytest.mark.long
 async def test_a_harmless_warning_does_not_hide_the_one_that_fails(regions):
     async with syncing(regions, is_direct=False, same_name=True):
         await refuse_a_setting(regions)

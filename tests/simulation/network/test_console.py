@@ -147,6 +147,7 @@ async def test_a_node_without_state_does_not_change_what_the_overview_says_of_it
     assert overview["equal_ms"] is not None
 
 
+@pytest.mark.long
 async def test_lists_say_what_a_silent_node_hides(regions) -> None:
     east, west = regions
     asked, lost, _ = east.nodes

@@ -81,6 +81,7 @@ async def test_it_counts_what_is_lost_skipped_and_repeated(regions):
     assert counts(await drill(regions)) == (False, 7, 3, 5)
 
 
+@pytest.mark.long
 async def test_with_the_sync_off_it_commits_nothing(regions):
     for node in regions.targets:
         node.mirror.group_sync.unsynced = {"east"}
@@ -102,6 +103,7 @@ async def test_a_backlog_beyond_the_window_is_named(regions, monkeypatch):
     assert "were not compared" in report["warnings"][0]
 
 
+@pytest.mark.long
 async def test_under_load_it_bounds_a_real_loss(regions):
     async def load():
         while True:
@@ -126,7 +128,7 @@ async def test_under_load_it_bounds_a_real_loss(regions):
     assert 0 < east.group_offsets["billing"][FIRST] - passed <= repeated
 
 
-@pytest.mark.long_except("shop WRITE transactional-id *", "billing READ topic t")
+@pytest.mark.long_except("billing READ topic t")
 @pytest.mark.parametrize("right", APPLICATIONS)
 async def test_each_missing_right_fails_drill_and_readiness(regions, right, capsys):
     await enforce(regions.west, *{*APPLICATIONS} - {right})

@@ -109,6 +109,7 @@ async def test_a_silent_region_is_named_until_it_is_evicted(tmp_path, monkeypatc
         assert (await erase(world["a"].node, ANN, 9))[0] == 0
 
 
+@pytest.mark.long
 async def test_a_request_outlives_its_node_and_its_region():
     async with regions("abc", edges=["ab", "bc"]) as world:
         await write(world["c"], document=OLD)

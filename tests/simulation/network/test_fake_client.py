@@ -41,7 +41,7 @@ async def outcome(client, entity, method, arguments, options):
     return refusal, found and (found.type, json.dumps(found.document, sort_keys=True))
 
 
-@pytest.mark.long_except("1-0", "2-1")
+@pytest.mark.long_except("1-0")
 @pytest.mark.parametrize("seed", range(2))
 async def test_random_calls_have_the_same_results(clients, seed):
     dice = random.Random(seed)

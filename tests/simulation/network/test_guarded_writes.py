@@ -134,7 +134,7 @@ async def test_the_repeat_of_a_change_that_lost_a_race_fails_too(monkeypatch):
             await region.move(region.partition_of("e"), with_snapshot=with_snapshot)
 
 
-@pytest.mark.long_except("1")
+@pytest.mark.long
 async def test_keys_are_kept_for_the_window_in_bounded_space(region, monkeypatch):
     monkeypatch.setattr(receipts, "WINDOW_S", 10)
     monkeypatch.setattr(receipts, "RECEIPTS_MAX", 1)

@@ -100,6 +100,7 @@ async def test_a_probe_finds_the_capacity_with_at_most_two_seconds_of_it(mbit_s,
     assert 0 < answer.probe_bytes == sender.status.probe_bytes <= 2 * mbit_s * MBIT
 
 
+@pytest.mark.long
 async def test_a_past_dip_ages_then_expires_and_a_probe_replaces_it():
     async with Sender().linked(2) as sender:
         await sender.write(2_000_000)

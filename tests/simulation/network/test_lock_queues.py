@@ -318,6 +318,7 @@ async def test_hundreds_watch_keys_and_a_write_answers_only_its_watcher(nodes):
         await asyncio.gather(*watches)
 
 
+@pytest.mark.long
 async def test_a_client_that_stands_by_for_many_locks_hands_another_over_at_once(nodes):
     async def take_turns(name):
         for _ in range(5):

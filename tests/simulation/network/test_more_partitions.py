@@ -66,7 +66,7 @@ async def federation(tmp_path):
 RULES = pytest.mark.parametrize(("old_rules", "new_rules"), [(1, 1), (1, 2), (2, 2)])
 
 
-@pytest.mark.long_except("1-1")
+@pytest.mark.long
 @RULES
 async def test_each_region_gets_what_it_had(federation, old_rules, new_rules):
     old = await federation(1, old_rules)

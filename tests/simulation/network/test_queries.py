@@ -91,7 +91,7 @@ async def follow(node, query, table):
     return lines
 
 
-@pytest.mark.long_except("0-indexes0-9", "0-indexes2-0")
+@pytest.mark.long
 @pytest.mark.parametrize(("indexes", "sorted_max"), [((), 9), (INDEXES, 2_000), (INDEXES, 0)])
 @pytest.mark.parametrize("seed", range(2))
 async def test_lists_and_pages_equal_the_model(monkeypatch, indexes, sorted_max, seed):
@@ -112,7 +112,7 @@ async def test_lists_and_pages_equal_the_model(monkeypatch, indexes, sorted_max,
             assert await ids(node, query_of(*wanted)) == list(model.matches(*wanted))
 
 
-@pytest.mark.long_except("1000")
+@pytest.mark.long
 @pytest.mark.parametrize("ids_max", [1, 1_000])
 async def test_resumed_live_queries_equal_the_model(monkeypatch, ids_max):
     monkeypatch.setattr(client_table, "IDS_MAX", ids_max)

@@ -161,7 +161,7 @@ async def test_appends_of_two_leaders(east_nodes, failover):
                     assert (await log.read(node)).entries == entries
 
 
-@pytest.mark.long_except("(1, 0)-False", "(1, 1)-False")
+@pytest.mark.long_except("(1, 0)-False")
 @pytest.mark.parametrize(
     ("rises", "failover"),
     [((0, 1), True), ((1, 0), False), ((2, 1), True), ((1, 1), False)],

@@ -33,6 +33,7 @@ async def carry_out(move):
     await move.judge()
 
 
+@pytest.mark.long
 async def test_a_cancel_at_any_point_of_a_move(world):
     changes = " (migrate|stop|cont|quit)"
     races = Races(only=f"{changes}|after query-(status|migrate|block)$", blocked_s=0.1)
@@ -110,7 +111,7 @@ async def cut_off(region):
     region.world.heal()
 
 
-@pytest.mark.long_except("kill-west", "restart-east")
+@pytest.mark.long_except("kill-west")
 @pytest.mark.parametrize("name", ["east", "west"])
 @pytest.mark.parametrize("fault", [kill, restart, cut_off])
 async def test_a_fault_at_any_point_of_a_move(world, fault, name):

@@ -135,7 +135,9 @@ class Upgrade:
         await asyncio.gather(*(check_group(load, home, step) for load, home in groups))
 
 
-async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path):
+@pytest.mark.long_except("4")  # by then, both releases have linked and shared a region with today's
+@pytest.mark.parametrize("step_count", [4, len(STEPS)])
+async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path, step_count):
     upgrade = Upgrade(tmp_path, {"state": {"merge_rules": 2}})
     east, west = upgrade.east, upgrade.west
     upgrade.loads += [
@@ -145,7 +147,7 @@ async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path):
 
     async with upgrade.under_load(PREVIOUS):
         loaded_count = 0
-        for release, numbers, killed in STEPS:
+        for release, numbers, killed in STEPS[:step_count]:
             await upgrade.step(release, numbers, killed)
 
             await upgrade.cluster.wait_for_rules()

@@ -83,6 +83,7 @@ async def test_a_grant_is_released_whatever_became_of_its_request(world, releasi
         await client.release("unknown")
 
 
+@pytest.mark.long
 async def test_the_lender_may_grant_and_take_back_but_a_third_region_may_not(world):
     await world.west.client.offer("tpu", 4)
     for region in (world.west, world.south):

@@ -44,6 +44,7 @@ def after_the_plan(monkeypatch):
     return events
 
 
+@pytest.mark.long
 async def test_a_log_is_listed_and_read_from_its_snapshot(opted_in, tmp_path):
     a, b, _ = opted_in
     (await a.store_snapshot(entries(1, 7), trim="true", wait="all")).ok()
@@ -139,6 +140,7 @@ async def test_a_target_that_falls_silent_after_the_plan_is_named(
     assert text in (await typed(f"log promote raft --to b {option}", b.node)).stdout
 
 
+@pytest.mark.long
 async def test_no_further_log_is_tried_once_the_node_is_gone(opted_in, monkeypatch):
     a, b, _ = opted_in
     monkeypatch.setattr("dwcp.client.log_takeovers.PARALLEL_MAX", 1)

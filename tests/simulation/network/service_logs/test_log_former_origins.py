@@ -35,6 +35,7 @@ async def check_health(world):
     assert not troubles()
 
 
+@pytest.mark.long
 async def test_they_are_trimmed_up_to_the_snapshot_and_serve_a_failback(opted_in):
     a, b, c = opted_in
     history = entries(1, 20)
@@ -176,6 +177,7 @@ async def test_a_late_snapshot_of_the_old_origin_does_not_end_the_trims(opted_in
     assert kept(b, a, entries(1, 20)) == entries(19, 20)
 
 
+@pytest.mark.long
 async def test_a_region_stores_an_epoch_before_it_confirms_its_entries(opted_in):
     a, b, _ = opted_in
     await opted_in.separate(a)

@@ -94,6 +94,7 @@ async def test_a_silent_target_puts_the_other_in_doubt_until_it_is_evicted(opted
     assert verdicts((await readiness(b))["logs"]) == {"ab": "ready"}
 
 
+@pytest.mark.long
 async def test_after_a_takeover_the_log_is_judged_from_its_new_origin(opted_in):
     a, b, c = opted_in
     (await b.promote()).ok()

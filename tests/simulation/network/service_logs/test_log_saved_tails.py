@@ -54,6 +54,7 @@ async def read_tail(region, epoch, first_index):
     return read
 
 
+@pytest.mark.long
 async def test_the_first_trim_after_a_failback_saves_them(opted_in):
     a, *_ = opted_in
     stranded = [*STRANDED[:3], Entry(2, 14, b"large " * 300_000)]
@@ -158,6 +159,7 @@ async def test_they_outlast_the_logs_own_topic(opted_in):
     assert (await a.read(11, origin="a", epoch=3)).status == 404
 
 
+@pytest.mark.long
 async def test_no_mirror_rule_takes_them_past_the_logs_residency(opted_in):
     a, _, c = opted_in
     await strand(opted_in, STRANDED)
@@ -188,7 +190,7 @@ async def test_a_trim_waits_until_they_can_be_saved(opted_in, monkeypatch):
     assert await read_tail(a, 1, 11) == STRANDED
 
 
-@pytest.mark.long_except("4")
+@pytest.mark.long
 @pytest.mark.parametrize("write_count", [0, 4, 7])
 async def test_two_nodes_save_them_at_once_and_one_dies(write_count):
     async with LogWorld(node_count=2) as world:

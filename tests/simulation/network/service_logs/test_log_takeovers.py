@@ -82,7 +82,7 @@ async def test_entries_that_were_sent_again_to_the_new_origin_are_not_stranded(o
     assert (await a.read())["stranded"] == {"epoch": 1, "first_index": 14, "last_index": 15}
 
 
-@pytest.mark.long_except("kafka-False")
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("lost", "is_taken_over"),
     [("kafka", True), ("kafka", False), ("topic", False), ("end", False), ("start", False)],

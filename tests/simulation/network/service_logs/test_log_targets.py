@@ -124,6 +124,7 @@ async def test_a_log_that_is_written_only_to_kafka_reaches_the_permitted_regions
     assert not c.nodes[0].mirror.rules.of("a")
 
 
+@pytest.mark.long
 async def test_a_second_log_is_shown_and_cannot_opt_in(world):
     a, b, _ = world
     (await a.append(entries(1, 10), wait="all")).ok()
@@ -279,7 +280,7 @@ async def test_a_name_that_is_used_again_is_replicated_again(world, pause_s):
     await c.comes_to_hold(entries(1, 2, term=2))
 
 
-@pytest.mark.long_except("options1")
+@pytest.mark.long
 @pytest.mark.parametrize("options", [{}, {"wait": "all", "wait_s": 50}])
 async def test_a_client_repeats_an_append_after_silence_but_not_after_an_answer(opted_in, options):
     a, *_ = opted_in

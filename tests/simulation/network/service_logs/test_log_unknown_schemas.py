@@ -105,6 +105,7 @@ async def test_clients_yield_the_history_and_then_raise(opted_in):
         assert await until_error(client.read_log(LOG)) == following.result()
 
 
+@pytest.mark.long
 async def test_every_rest_stays_until_it_is_discarded(opted_in):
     a, b, _ = opted_in
     for _ in range(2):
@@ -158,6 +159,7 @@ async def test_force_opts_in_without_a_silent_target(world):
     await c.comes_to_hold(entries(1, 12))
 
 
+@pytest.mark.long
 async def test_a_silent_target_keeps_its_own_log_of_that_name(world):
     a, b, c = world
     (await c.append(entries(1, 2), regions=[])).ok()

@@ -64,6 +64,7 @@ async def follow_advice(region, command):
     assert done.exit_code == 0, done.output
 
 
+@pytest.mark.long
 async def test_a_target_is_missed_until_it_is_evicted(opted_in):
     a, b, c = opted_in
     await mirror(a, c, "orders")
@@ -140,6 +141,7 @@ async def test_the_commands_that_status_names_settle_topics_and_groups(take_out,
         assert [standby["region"] for standby in group["standbys"]] == [None]
 
 
+@pytest.mark.long
 async def test_a_former_peer_behind_a_neighbour_still_gets_logs_but_no_topics():
     async with LogWorld(has_gossip=True, rare=RARE) as world:
         a, _, c = world
