@@ -41,5 +41,7 @@ def has_passed_without_ipv4(request):
     if tried.returncode:
         pytest.skip(f"this machine has no IPv6 in a namespace: {tried.stderr}")
     test = [sys.executable, "-m", "pytest", "-q", "--fail-on-skip", request.node.nodeid]
+    # Otherwise pytest deletes the folders of earlier runs, some of which the namespace may not.
+    test += ["--basetemp", request.getfixturevalue("tmp_path") / "ipv6"]
     subprocess.run([*shell, f'{_SETUP} && exec "$@"', "sh", *test], cwd=ROOT, check=True)
     return True
