@@ -256,11 +256,15 @@ class PatchReview(Review):
     def _type_marks(self, view: View) -> list[Step]:
         """Return the steps that let a put keep the counters and sets that are plain values now."""
         by_path = contributions(view(self.scope).shown()) if self._kinds else {}
-        return [
-            step("exclude", path, {"json": TYPE_MARKS[kind]})
-            for path, kind in self._kinds.items()
-            if not shown_type(value_at(self._previous or {}, path), by_path.get(path, {}))
-        ]
+        steps = []
+        for path, kind in self._kinds.items():
+            by_type = by_path.get(path, {})
+            if not shown_type(value_at(self._previous or {}, path), by_type):
+                steps.append(step("exclude", path, {"json": TYPE_MARKS[kind]}))
+                # Another region resets its base if it gets the change before this amendment.
+                if Base.name in by_type:
+                    steps.append(keep(path, by_type[Base.name].read()))
+        return steps
 
     def _exact_undo(self, entity: Entity) -> list[Step]:
         """Return the steps that take back the change's own writes, and touch nothing else."""

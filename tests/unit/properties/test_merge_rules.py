@@ -55,6 +55,7 @@ def write_in_turn(world, model, dice, count):
             world.wait(days=15)
             model.is_deleted = False
     assert world.sync() == model.value
+    assert world.sync() == model.value  # now with the amendments that the last merges have caused
 
 
 @given(orders)
@@ -103,6 +104,7 @@ def test_regions_converge_whatever_they_write_at_once_and_whenever_they_switch(d
         disturb(world, dice)
         if step > 20 and dice.random() < 0.05:
             world.wait(days=dice.choice((4, 8, 15)))
+    world.sync()  # a region amends some writes only when it gets the concurrent ones
     value = world.sync()
 
     for _ in range(2):

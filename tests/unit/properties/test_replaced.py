@@ -105,6 +105,26 @@ def test_a_put_keeps_the_counters_and_sets_that_a_refused_change_has_touched(ref
     assert heal(world) == {"a": {"n": 500, "s": [1], "c": [2]}}
 
 
+@pytest.mark.parametrize(
+    ("edit", "refused"),
+    [
+        ({"discard": {"/keys": ["fired"]}}, {"patch": {"/keys": "none"}}),
+        ({"discard": {"/keys": ["fired"]}}, {"remove": ["/keys"]}),
+        ({"add": {"/n": 0}}, {"patch": {"/n": "none"}}),
+    ],
+)
+def test_a_refused_change_leaves_what_another_region_s_put_has_kept(edit, refused):
+    eu, us = world = World("eu", "us")
+    write(eu, KEYS, edit)
+    world.sync()
+    write(us, {"document": {"name": "a"}})
+    before = heal(world)
+    write(eu, NO_FIT | refused)
+
+    assert len(before) == 2
+    assert (heal(world), len(eu.refused)) == (before, 1)
+
+
 def test_a_refused_change_leaves_an_object_that_is_larger_than_a_record():
     (eu,) = world = World("eu")
     write(eu, {"document": {"name": "a"}})
