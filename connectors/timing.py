@@ -39,6 +39,8 @@ async def shielded(work: asyncio.Future[_T]) -> _T:
     Since Python 3.14, `asyncio.shield` logs a later error even if somebody else handles it.
     """
     if not work.done():
+        # The caller may be gone by then, and asyncio would log an error that nobody has asked for.
+        work.add_done_callback(lambda _: work.cancelled() or work.exception())
         await asyncio.wait([work])
     return work.result()
 

@@ -215,16 +215,11 @@ class TablePartition:
             if committing is None or committing.done():
                 self._lock.release()
             else:
-                committing.add_done_callback(self._on_abandoned)
+                committing.add_done_callback(lambda _: self._lock.release())
 
     @property
     def _stored_note(self) -> InputNote:
         return InputNote.decode(self.owned.note(self._note_name))
-
-    def _on_abandoned(self, committing: "asyncio.Future[None]") -> None:
-        self._lock.release()
-        if not committing.cancelled():
-            committing.exception()  # the partition is lost then, which its own status shows
 
     def _changes(
         self,
