@@ -13,6 +13,7 @@ from connectors.kafka.log import KafkaLog
 from connectors.log import Append, Log, NewRecord
 from connectors.producer import STATE_TOPIC
 from connectors.regions import visible_partition_count
+from connectors.retries import Retries
 from dwcp.faust import exact_json
 from dwcp.faust.agents import Agent, Sensors
 from dwcp.faust.avro_values import entity_id_of
@@ -23,7 +24,13 @@ from dwcp.faust.once import Derive, OnceAgent
 from dwcp.faust.rebalancing import Assignor, FlowControl
 from dwcp.faust.service_logs import LogFollower, snapshot_chunks
 from dwcp.faust.tables import SIZE_LIMIT, AnyKeyPage, EntityTable, widen_changelog
-from schemas.errors import ConfigError, DwcpError, LogError
+from schemas.errors import (
+    ConfigError,
+    DwcpError,
+    LogError,
+    LogUnavailableError,
+    UnknownPartitionError,
+)
 from schemas.ids import check_region
 from schemas.partitioning import partition_of
 from streams.service_logs.io.catalog import topic_of
@@ -210,9 +217,19 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
             self._kafka_log = KafkaLog(self._client)
         return self._kafka_log
 
+    async def _count_state_partitions(self) -> int:
+        """Wait during an outage, as the commits do. A missing topic is the user's to mend."""
+        with Retries("state.uncounted", on=LogUnavailableError) as retries:
+            while True:
+                with retries.attempt():
+                    return await visible_partition_count(self._kafka(), STATE_TOPIC)
+                if isinstance(retries.error, UnknownPartitionError):
+                    raise retries.error
+                await retries.pause()
+
     async def _place(self, change: Change) -> Append:
         value, entity_id = record_value(change), entity_id_of(change.entity)
         if not self._state_partition_count:
-            self._state_partition_count = await visible_partition_count(self._kafka(), STATE_TOPIC)
+            self._state_partition_count = await self._count_state_partitions()
         partition = partition_of(entity_id, self._state_partition_count)
         return Append(STATE_TOPIC, partition, [NewRecord(entity_id.encode(), value)])

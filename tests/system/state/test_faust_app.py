@@ -11,9 +11,10 @@ from aiokafka.admin import AIOKafkaAdminClient
 from connectors.kafka import offset_writer
 from connectors.kafka.offset_writer import RecordMissedError
 from connectors.log import NewRecord, TopicSpec
+from connectors.regions import visible_partition_count
 from dwcp.faust import Change
 from schemas.access_errors import KafkaAccessError
-from schemas.errors import LogError
+from schemas.errors import LogError, LogUnavailableError, NoLeaderError
 from tests.harness.faust_kafka import Kafka
 from tests.harness.log_vectors import batch
 from tests.harness.waiting import pause_s, until
@@ -130,6 +131,32 @@ async def test_a_bad_event_ends_the_worker_after_those_before_it(kafka):
     assert "offset 2" in app.crash_reason.exceptions[0].__notes__[0]
     await kafka.expect_counted([1, 2])
     await kafka.until_committed([2])
+
+
+async def test_a_first_event_waits_for_the_state_topic_s_leader(kafka, monkeypatch):
+    outage = [NoLeaderError("it has no leader"), LogUnavailableError("no broker answers")]
+
+    async def count_after_outage(log, topic):
+        if outage:
+            raise outage.pop()
+        return await visible_partition_count(log, topic)
+
+    monkeypatch.setattr("dwcp.faust.app.visible_partition_count", count_after_outage)
+    await kafka.feed(b"1")
+    app = await kafka.counter()
+    await until(lambda: app.crashed or not outage, 60, "the end of the outage")
+
+    assert not app.crashed
+    await kafka.expect_counted([1])
+
+
+async def test_a_missing_state_topic_ends_the_worker(kafka, monkeypatch):
+    monkeypatch.setattr("dwcp.faust.app.STATE_TOPIC", "missing")
+    await kafka.feed(b"1")
+    app = await kafka.counter()
+    await until(lambda: app.crashed, 60, "the end")
+
+    assert "missing" in str(app.crash_reason.exceptions[0])
 
 
 async def test_exactly_once_refuses_a_topic_whose_offsets_faust_commits(kafka):
