@@ -162,8 +162,9 @@ def _split(lines: Iterator[str], separator: str, first: int) -> Iterator[tuple[i
                 raise TextError(number, "check the quotes in this row")
             yield number, _trimmed([bare or quoted.replace('""', '"') for quoted, bare in words])
         return
-    padded_quote = re.compile(f'" ++(?=[{separator}]|$)')
-    unpadded = (padded_quote.sub('"', line) for line in lines)
+    quoted_cell = f'(?<![^{separator}]) *+"(?:[^"]|"")*+"'  # taken whole, so its own spaces stay
+    padded_quote = re.compile(f'({quoted_cell}|")(?: ++(?=[{separator}]|$))?')
+    unpadded = (padded_quote.sub(r"\1", line) for line in lines)
     reader = csv.reader(unpadded, delimiter=separator, skipinitialspace=True, strict=True)
     number = first
     try:

@@ -121,6 +121,16 @@ def test_an_exported_edge_list_keeps_its_edges(path, sizes, seed):
     assert {(names[f.writer], names[f.readers[0]]): f.size_bytes for f in read.files} == sizes
 
 
+@pytest.mark.parametrize(
+    ("cell", "name"),
+    [('"5"" ;a" ', '5" ;a'), ('""" ;a"', '" ;a'), ('"a\nb" ', "a\nb"), ('5"', '5"')],
+)
+def test_spaces_go_only_after_a_closing_quote(path, cell, name):
+    path.write_text(f'from;to;bytes\n{cell};"b" ;1\n')
+
+    assert {task.name for task in graph(path).tasks} == {name, "b"}
+
+
 @pytest.mark.parametrize("kind", [*SAMPLES, "avro"])
 def test_a_damaged_file_is_read_or_refused_in_a_short_message(path, kind):
     read, text = SAMPLES.get(kind, (graph, ""))
