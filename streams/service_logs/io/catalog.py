@@ -157,7 +157,9 @@ class LogCatalog:
         if stored.history.index.is_empty and stored.reader.latest is not stored.history:
             if stored.start_offset:
                 stored.check_whole()
-            raise LogNotFoundError(f"{name!r} is still arriving in {self.region}")
+            # An epoch without entries is whole too, and a lost takeover after it never arrives.
+            if not (origin and stored.history.epoch):
+                raise LogNotFoundError(f"{name!r} is still arriving in {self.region}")
         return stored
 
     def epoch_of(self, stored: StoredLog) -> Epoch:
