@@ -114,7 +114,9 @@ async def cut_off(region):
 @pytest.mark.long_except("kill-west")
 @pytest.mark.parametrize("name", ["east", "west"])
 @pytest.mark.parametrize("fault", [kill, restart, cut_off])
-async def test_a_fault_at_any_point_of_a_move(world, fault, name):
+async def test_a_fault_at_any_point_of_a_move(world, fault, name, monkeypatch):
+    # A move that its source has forgotten keeps its place at the target for ten minutes.
+    monkeypatch.setattr("streams.move.target.arrivals.ARRIVING_MAX", 1_000)
     races = Races(only="after migrate-continue| cont$")
     for attempt in races:
         move = new_move(world, races, attempt)
