@@ -17,8 +17,8 @@ from schemas.patching import Missing, plain_value, pointer, segments, value_at
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import FieldKey, SlotKey, member_text
 from streams.state.crdt.fields import RETIRED
-from streams.state.crdt.paths import is_within_any
-from streams.state.crdt.reading import TYPE_MARKS, contributions, shown_type
+from streams.state.crdt.paths import is_within, is_within_any
+from streams.state.crdt.reading import TYPE_MARKS, ByType, contributions, shown_type
 from streams.state.crdt.rules2 import REPLACING, in_order, needs_keys
 from streams.state.crdt.rules2_types import Base, Contributions, Members, Siblings, Sum, Value
 from streams.state.rules.corrections import UNUSED_PATH
@@ -226,10 +226,13 @@ class PatchReview(Review):
         unapplied = UnappliedSteps(self._version.region)
         unapplied.add(Amendment(entity.entity_id, Draft(stamp, steps)))
         view = partial(unapplied.applied_to, entity)
+        # A region resets its base if it gets the change before this amendment: `orphan_resets`.
+        orphans = [path for path, left in self._untyped(view).items() if Base.name in left]
         for path in extents:
             scope = Scope([path])
             value = value_at(previous or {}, path)
-            if _text(value_at(self._excerpts.read(view, scope), path)) != _text(value):
+            differs = _text(value_at(self._excerpts.read(view, scope), path)) != _text(value)
+            if differs or any(is_within(orphan, path) for orphan in orphans):
                 with contextlib.suppress(ConflictError):  # too large: the dead letter has to do
                     result = view(scope)
                     restoring = self._resets(result, result.fields.within(path), own_too=True)
@@ -255,16 +258,19 @@ class PatchReview(Review):
 
     def _type_marks(self, view: View) -> list[Step]:
         """Return the steps that let a put keep the counters and sets that are plain values now."""
+        return [
+            step("exclude", path, {"json": TYPE_MARKS[self._kinds[path]]})
+            for path in self._untyped(view)
+        ]
+
+    def _untyped(self, view: View) -> dict[str, ByType]:
+        """Return the remaining contributions of each counter or set that has lost its type."""
         by_path = contributions(view(self.scope).shown()) if self._kinds else {}
-        steps = []
-        for path, kind in self._kinds.items():
-            by_type = by_path.get(path, {})
-            if not shown_type(value_at(self._previous or {}, path), by_type):
-                steps.append(step("exclude", path, {"json": TYPE_MARKS[kind]}))
-                # Another region resets its base if it gets the change before this amendment.
-                if Base.name in by_type:
-                    steps.append(keep(path, by_type[Base.name].read()))
-        return steps
+        return {
+            path: by_path.get(path, {})
+            for path in self._kinds
+            if not shown_type(value_at(self._previous or {}, path), by_path.get(path, {}))
+        }
 
     def _exact_undo(self, entity: Entity) -> list[Step]:
         """Return the steps that take back the change's own writes, and touch nothing else."""

@@ -125,6 +125,21 @@ def test_a_refused_change_leaves_what_another_region_s_put_has_kept(edit, refuse
     assert (heal(world), len(eu.refused)) == (before, 1)
 
 
+@pytest.mark.parametrize("putter", ["eu", "us"])
+@pytest.mark.parametrize("replacing", [[{"remove": ["/keys"]}], [DELETE, {"document": {}}]])
+def test_a_refused_change_does_not_undo_a_concurrent_removal(putter, replacing):
+    eu, us = world = World("eu", "us")
+    write(eu, KEYS, {"discard": {"/keys": ["fired"]}})
+    world.sync()
+    write(world.regions[putter], {"document": {"name": "a"}})
+    assert heal(world)["keys"] == ["alice"]
+    write(eu, NO_FIT | {"patch": {"/keys": "none"}})
+    write(us, *replacing)
+
+    assert "keys" not in heal(world)
+    assert len(eu.refused) == 1
+
+
 def test_a_refused_change_leaves_an_object_that_is_larger_than_a_record():
     (eu,) = world = World("eu")
     write(eu, {"document": {"name": "a"}})
