@@ -162,9 +162,7 @@ def _split(lines: Iterator[str], separator: str, first: int) -> Iterator[tuple[i
                 raise TextError(number, "check the quotes in this row")
             yield number, _trimmed([bare or quoted.replace('""', '"') for quoted, bare in words])
         return
-    quoted_cell = f'(?<![^{separator}]) *+"(?:[^"]|"")*+"'  # taken whole, so its own spaces stay
-    padded_quote = re.compile(f'({quoted_cell}|")(?: ++(?=[{separator}]|$))?')
-    unpadded = (padded_quote.sub(r"\1", line) for line in lines)
+    unpadded = _without_padding(lines, separator)
     reader = csv.reader(unpadded, delimiter=separator, skipinitialspace=True, strict=True)
     number = first
     try:
@@ -173,6 +171,19 @@ def _split(lines: Iterator[str], separator: str, first: int) -> Iterator[tuple[i
             number = first + reader.line_num
     except csv.Error as error:
         raise TextError(number, f"check the quotes in this row ({error})") from error
+
+
+def _without_padding(lines: Iterator[str], separator: str) -> Iterator[str]:
+    """Drop the spaces after each closing quote, which `csv` refuses. A cell may span lines."""
+    content = f'(?<![^{separator}])( *+"(?:[^"]|"")*+)'
+    closing = f'(")(?: ++(?=[{separator}]|$))?'
+    quoted_cell = re.compile(f"{content}(?:{closing})?")
+    open_quote = ""
+    for line in lines:
+        text = open_quote + line
+        yield quoted_cell.sub(r"\1\2", text).removeprefix(open_quote)
+        is_open = any(not quote for _, quote in quoted_cell.findall(text))
+        open_quote = '"' if is_open else ""
 
 
 def _trimmed(cells: list[str]) -> list[str]:

@@ -123,7 +123,17 @@ def test_an_exported_edge_list_keeps_its_edges(path, sizes, seed):
 
 @pytest.mark.parametrize(
     ("cell", "name"),
-    [('"5"" ;a" ', '5" ;a'), ('""" ;a"', '" ;a'), ('"a\nb" ', "a\nb"), ('5"', '5"')],
+    [
+        ('"5"" ;a" ', '5" ;a'),
+        ('""" ;a"', '" ;a'),
+        ('5"', '5"'),
+        ('"a\nb" ', "a\nb"),
+        ('"a\n" ', "a"),
+        ('"a\nx;" ', "a\nx;"),
+        ('"5"" ;a\nx"', '5" ;a\nx'),
+        ('"x\n5"" ;a"', 'x\n5" ;a'),
+        ('"5"" \nx\n"" ;y" ', '5" \nx\n" ;y'),
+    ],
 )
 def test_spaces_go_only_after_a_closing_quote(path, cell, name):
     path.write_text(f'from;to;bytes\n{cell};"b" ;1\n')
