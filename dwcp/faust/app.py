@@ -157,7 +157,7 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
             unacknowledged = self.topic(*source.topics, acks=False, **_RAW)
             name = f"{derive.__module__}.{derive.__name__}"
             agent = self.agent(unacknowledged, name=name)(
-                OnceAgent(source, derive, self._place, STATE_TOPIC).run
+                OnceAgent(source, derive, self._place_after_outage, STATE_TOPIC).run
             )
             agent.help, agent.derive = derive.__doc__, derive
             return agent
@@ -217,12 +217,14 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
             self._kafka_log = KafkaLog(self._client)
         return self._kafka_log
 
-    async def _count_state_partitions(self) -> int:
-        """Wait during an outage, as the commits do. A missing topic is the user's to mend."""
+    async def _place_after_outage(self, change: Change) -> Append:
+        """Wait for Kafka, as the commits do. A missing topic is the user's to mend."""
+        if self._state_partition_count:
+            return await self._place(change)
         with Retries("state.uncounted", on=LogUnavailableError) as retries:
             while True:
                 with retries.attempt():
-                    return await visible_partition_count(self._kafka(), STATE_TOPIC)
+                    return await self._place(change)
                 if isinstance(retries.error, UnknownPartitionError):
                     raise retries.error
                 await retries.pause()
@@ -230,6 +232,6 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
     async def _place(self, change: Change) -> Append:
         value, entity_id = record_value(change), entity_id_of(change.entity)
         if not self._state_partition_count:
-            self._state_partition_count = await self._count_state_partitions()
+            self._state_partition_count = await visible_partition_count(self._kafka(), STATE_TOPIC)
         partition = partition_of(entity_id, self._state_partition_count)
         return Append(STATE_TOPIC, partition, [NewRecord(entity_id.encode(), value)])

@@ -1,9 +1,11 @@
 """What a `Change` takes, and how an `exactly_once` function is tested without Kafka."""
 
+import asyncio
 import io
 import json
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
+from unittest.mock import AsyncMock
 from uuid import UUID
 
 import fastavro
@@ -12,7 +14,7 @@ import pytest
 
 from connectors.memory import MemoryCluster, MemoryLog
 from dwcp.faust import App, Change
-from schemas.errors import InvalidChangeError
+from schemas.errors import InvalidChangeError, LogUnavailableError
 from schemas.partitioning import partition_of
 from schemas.state_records import changes_of
 from streams import topics
@@ -162,3 +164,12 @@ async def test_an_exactly_once_function_can_be_called():
 
     assert [*once(yields)(order)] == [*once(yields)(order=order)] == changes
     assert await once(returns)(order) == changes
+
+
+async def test_the_first_write_reports_an_outage():
+    app = App("test")
+    app._kafka_log = MemoryLog(MemoryCluster(lambda: 0))
+    app._kafka_log.end_offsets = AsyncMock(side_effect=LogUnavailableError("no broker answers"))
+
+    with pytest.raises(LogUnavailableError):
+        await asyncio.wait_for(app.write(Change("a", document={})), 10)
