@@ -111,10 +111,12 @@ class GroupAgent:
             await self._retries.pause(PAUSE_MAX_S)
 
     async def resign(self) -> None:
-        """If this node leads, let another one do so; wait for that until `RESIGN_S`."""
-        if self._member is None or not self._member.is_leader:
+        """Leave the lead to the other nodes. A leader waits for one of them until `RESIGN_S`."""
+        if self._member is None:
             return
         self._member.resign()
+        if not self._member.is_leader:
+            return
         self._wake.set()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RESIGN_S):

@@ -76,7 +76,8 @@ class Member:
         self._sent_ms = now_ms
         self._sent_count = 0
         self._pause_ms = HEARTBEAT_MS  # from reading the last entry to writing the next
-        self._has_resigned = False
+        self._is_stopping = False
+        self._is_resignation_due = False
 
     @property
     def is_leader(self) -> bool:
@@ -108,8 +109,9 @@ class Member:
         return True
 
     def resign(self) -> None:
-        """Let the leader's next entry be its resignation. It leads again if no other node does."""
-        self._has_resigned = self.is_leader
+        """Leave the lead to the other nodes. This one claims it only if none does."""
+        self._is_stopping = True
+        self._is_resignation_due = self.is_leader
 
     def resignation(self) -> Entry | None:
         """Return the last entry of a leader that stops, so that another one claims at once."""
@@ -121,12 +123,12 @@ class Member:
         """Return the entry to write now, if any; the same again until it is settled."""
         if self._sent is not None:
             return self._sent
-        if self._has_resigned and self.is_leader:
+        if self._is_resignation_due:
+            self._is_resignation_due = False
             self._sent = self.resignation()
             return self._sent
-        if self._has_resigned and now_ms < self.due_ms:
+        if self._is_stopping and now_ms < self.due_ms:
             return None
-        self._has_resigned = False
         if self.is_leader:
             if now_ms < self.due_ms:
                 return None
@@ -156,8 +158,6 @@ class Member:
         if answers is None:
             return []
         self._heard_ms = now_ms
-        if entry.node not in ("", self.node):
-            self._has_resigned = False
         asked, self._asked, self._sent = self._asked, [], None
         if entry.node == self.node:
             return self._answer(asked, answers)

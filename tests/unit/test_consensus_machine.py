@@ -105,3 +105,20 @@ def test_a_full_group_refuses_more_and_has_room_again_after_a_delete() -> None:
 
     assert answers == ["", "Full"]
     assert machine.apply(Command("put", "b", large)).refusal == ""
+
+
+def test_a_follower_that_stops_leaves_the_claim_to_one_that_stays():
+    members = leader, stopping, staying = [Member(name, name, Group(), 0) for name in "abc"]
+
+    def publish(entry):
+        for member in members:
+            member.read(entry, 1)
+
+    publish(leader.next_entry(1))
+    stopping.resign()
+    leader.resign()
+    publish(leader.next_entry(1))
+
+    assert staying.next_entry(2) is not None
+    assert stopping.next_entry(2) is None
+    assert stopping.next_entry(1 + SILENCE_MS) is not None
