@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
+from connectors.timing import shielded
+
 T = TypeVar("T")
 
 
@@ -11,7 +13,7 @@ async def in_thread(call: Callable[..., T], *args: Any) -> T:
     """Call in a thread; when cancelled, wait for its end first: it uses an open file."""
     running = asyncio.ensure_future(asyncio.to_thread(call, *args))
     try:
-        return await asyncio.shield(running)
+        return await shielded(running)
     except asyncio.CancelledError:
         await asyncio.wait((running,))
         raise

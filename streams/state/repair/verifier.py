@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 
 import structlog
 
+from connectors.timing import shielded
 from schemas.errors import LinkClosedError
 from schemas.registry import Record
 from schemas.safe_text import HIDDEN
@@ -70,7 +71,7 @@ class Asking:
         """Compare now, at least one partition or all; returns what came of it, as JSON values."""
         self._requested |= self.partitions if partition is None else {partition}
         self.wanted.set()
-        return await asyncio.shield(self._next)
+        return await shielded(self._next)
 
     async def run(self, interval_s: float | None) -> None:
         """Compare from time to time, or only when it is wanted."""
