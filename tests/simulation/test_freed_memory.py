@@ -2,7 +2,9 @@
 
 import asyncio
 import gc
+import threading
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import Mock
 
 import pytest
@@ -13,7 +15,13 @@ from streams.state.partitions.partition import _gc_paused
 from tests.harness.simulated.nodes.seams import Timers
 from tests.harness.simulated.nodes.world import LEAN, World
 from tests.harness.waiting import pause_s
-from transport.aio.garbage import CHECK_S, GROWTH_BYTES, MANY_OBJECTS, collect_on_growth
+from transport.aio.garbage import (
+    CHECK_S,
+    GROWTH_BYTES,
+    MANY_OBJECTS,
+    collect_on_growth,
+    is_worth_freezing,
+)
 from transport.aio.memory import malloc_bytes
 from transport.hde.window import WindowReader, WindowWriter
 
@@ -90,3 +98,19 @@ def test_only_a_large_load_freezes_the_open_sessions(monkeypatch, object_count, 
         _entities = [[] for _ in range(object_count)]
 
     assert freeze.call_count == freeze_count
+
+
+def test_counting_objects_breaks_no_tuple_that_another_thread_builds():
+    def build_tuples():
+        while not is_done.is_set():
+            tuple(number for number in range(1_000))
+
+    is_done = threading.Event()
+    _entities = [[] for _ in range(5 * MANY_OBJECTS)]  # the count outlasts a thread's time slice
+    with ThreadPoolExecutor() as threads:
+        building = threads.submit(build_tuples)
+        for _ in range(10):
+            is_worth_freezing()
+        is_done.set()
+
+    assert building.exception() is None

@@ -13,6 +13,7 @@ from transport.aio.memory import malloc_bytes
 CHECK_S: Final = 10
 GROWTH_BYTES: Final = 32 << 20
 MANY_OBJECTS: Final = 100_000
+_GENERATIONS: Final = range(3)
 
 
 def collect_on_growth(loop: asyncio.AbstractEventLoop, live_bytes_max: int = 0) -> None:
@@ -34,4 +35,7 @@ def is_worth_freezing() -> bool:
 
     Freezing has a price: the cycles of the sessions that are open then are never freed.
     """
-    return len(gc.get_objects()) > MANY_OBJECTS
+    # No bytecode may run while a list lives: a thread could take over, and fail with `SystemError`
+    # because the list refers to a tuple that it is still building.
+    object_count = sum(map(len, map(gc.get_objects, _GENERATIONS)))
+    return object_count > MANY_OBJECTS
