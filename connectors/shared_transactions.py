@@ -83,13 +83,25 @@ class SharedTransactions:
 
         After any `LogError` but `RecordTooLargeError`, close `owner` and open another.
         """
+        offsets = await self.append_once(owner, append)
+        return await _append_alone(owner, append) if offsets is None else offsets
+
+    async def append_once(self, owner: AtomicWriter, append: Append) -> list[int] | None:
+        """As `append`, but return None if a shared transaction was aborted. `owner` stays usable.
+
+        Consumers that read uncommitted may have seen the aborted records.
+        """
         self._pending_count += 1
         try:
             await asyncio.sleep(0)  # the other appends of a round begin in the same turn
             if writer := self._writer_for(owner, append):
-                with contextlib.suppress(NotSharedError, TransactionAbortedError):
+                try:
                     return await self._append_shared(writer, owner, append)
-            return await owner.append(*append[:3], topic_id=append.topic_id)
+                except TransactionAbortedError:
+                    return None
+                except NotSharedError:
+                    pass
+            return await _append_alone(owner, append)
         finally:
             self._pending_count -= 1
 
@@ -234,6 +246,10 @@ class SharedTransactions:
             raise bounds
         is_open = bounds.last_stable_offset < bounds.high_watermark
         return bounds.last_stable_offset if is_open else None
+
+
+async def _append_alone(owner: AtomicWriter, append: Append) -> list[int]:
+    return await owner.append(*append[:3], topic_id=append.topic_id)
 
 
 async def _close_quietly(writer: SharedWriter) -> None:

@@ -34,7 +34,14 @@ from streams.state.snapshots.format import MERGED_KEY, encode_bucket
 from streams.web.state.merged_metrics import merged_metrics
 from tests.harness.events import delete, patch, put
 from tests.harness.partitions import DrivenManager
-from tests.harness.simulated.merged import PARTITIONS, REGION, SETTINGS, MergedWorld, add
+from tests.harness.simulated.merged import (
+    PARTITIONS,
+    REGION,
+    SETTINGS,
+    MergedWorld,
+    aborting_shared_transactions,
+    add,
+)
 from tests.harness.waiting import pause_s
 
 NAMES = [f"vm-{number}" for number in range(12)]
@@ -242,6 +249,19 @@ async def test_aborted_records_are_superseded_though_the_committed_ones_are_righ
 
     await region.restart()
 
+    region.check()
+
+
+async def test_the_records_of_an_aborted_shared_transaction_get_new_versions(region):
+    await region.restart()
+    region.write(*map(add, NAMES))  # opens the shared writer
+    await pause_s(1)
+
+    with aborting_shared_transactions(region.cluster) as aborted:
+        region.write(*map(add, NAMES))
+        await pause_s(1)
+
+    assert {append.topic for append in aborted} == {topics.MERGED}
     region.check()
 
 

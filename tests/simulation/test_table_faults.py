@@ -5,6 +5,9 @@ import asyncio
 import pytest
 
 from schemas.errors import LogUnavailableError
+from streams.state.merged.records import version_of
+from streams.topics import STATE
+from tests.harness.simulated.merged import aborting_shared_transactions
 from tests.harness.simulated.table_schedule import run_schedule
 from tests.harness.simulated.tables import TOPIC, sites
 
@@ -58,6 +61,29 @@ async def test_rows_behind_an_open_transaction_count_as_lag(east):
     east.cluster.open_transactions.clear()
     await east.shows({"a": {"n": 1}, "b": {"n": 2}})
     assert not east.troubles()
+
+
+async def test_rows_and_tombstones_of_an_aborted_shared_transaction_get_new_versions():
+    keys = [f"key-{number}" for number in range(12)]
+    async with sites("east") as (east,):
+        await east.region.start()
+        east.create(1)
+        await east.add()
+        for count in (1, 2):  # the second opens the shared writer
+            for key in keys:
+                east.produce(key, {"n": count})
+            await east.shows({key: {"n": count} for key in keys})
+        rows = {key: {"n": 3} for key in keys[::2]}
+
+        with aborting_shared_transactions(east.cluster) as aborted:
+            for key in keys:
+                east.produce(key, rows.get(key))
+            await east.shows(rows, within_s=2)  # before a check of the topic would mend it
+
+        lost = [record for one in aborted if one.topic != STATE for record in one.records]
+        versions = {record.key: version_of(record.headers) for record in east.records()}
+        assert {record.value is None for record in lost} == {False, True}
+        assert all(versions[record.key] > version_of(record.headers) for record in lost)
 
 
 @pytest.mark.long

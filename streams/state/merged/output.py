@@ -80,5 +80,5 @@ class Output(Protocol):
         ...
 
     def note_taken(self, entity_id: str, records: Sequence[NewRecord]) -> None:
-        """Note that the result of `records` will be written, or else the attempt fails."""
+        """Note that the result of `records` will be written, or doubted if that fails."""
         ...

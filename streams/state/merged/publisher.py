@@ -332,7 +332,10 @@ class MergedPublisher:
             if records := self._take_records(entity_ids):
                 await self.owned.store_verdicts()  # a successor might review differently
                 append = Append(*self._tp, records, topic_id=self._topic_id)
-                self._note_written(await self._shared.transactions.append(writer, append))
+                if offsets := await self._shared.transactions.append_once(writer, append):
+                    self._note_written(offsets)
+                else:  # the same records again would give a version twice
+                    entity_ids += (self.output.doubt(record.key or b"") for record in records)
             else:
                 await asyncio.sleep(0)
         self.behind_since_s = self._changed_since_s if self._changed else None

@@ -64,7 +64,9 @@ class MergedTable(threading.Thread):
     def _take(self, message: Any) -> None:
         entity, version = message.key().decode(), int(dict(message.headers())["dwcp.version"])
         self.record_count += 1
-        self.wrong["version fell"] += version <= self._versions.get(entity, 0)
+        version_before = self._versions.get(entity, 0)
+        self.wrong["version fell"] += version < version_before
+        self.wrong["version given twice"] += version == version_before
         self._versions[entity] = version
         self.on_document(entity, document_of(message.value()))
         if message.value() is None:

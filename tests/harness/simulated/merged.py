@@ -1,9 +1,13 @@
 """One region that publishes `dwcp.merged`, its nodes, and a consumer that reads uncommitted."""
 
 import asyncio
+import contextlib
 import json
+from unittest import mock
 
+from connectors.errors import TransactionAbortedError
 from connectors.log import NewRecord
+from connectors.memory.log import MemorySharedWriter
 from schemas.errors import LogUnavailableError, OutcomeUnknownError
 from schemas.partitioning import partition_of
 from schemas.registry import decode_event
@@ -54,6 +58,23 @@ class MergedLog(SlowLog):
     async def _ask(self, topic, partition):
         while (topic, partition) in self._cluster.leaderless:  # Kafka's writer waits, too
             await pause_s(1)
+
+
+@contextlib.contextmanager
+def aborting_shared_transactions(cluster):
+    """Let each write its records and then abort. Yields the appends that it happened to."""
+
+    async def append_and_abort(_writer, appends):
+        for _, append in appends:
+            tp = (append.topic, append.partition)
+            offsets = [cluster.append(*tp, record) for record in append.records]
+            cluster.abort(tp, offsets[0])
+            aborted.append(append)
+        raise TransactionAbortedError("the simulation aborts")
+
+    aborted = []
+    with mock.patch.object(MemorySharedWriter, "append_for", append_and_abort):
+        yield aborted
 
 
 class MergedNode(StateNode):
