@@ -220,6 +220,8 @@ def test_a_state_partition_goes_on_after_its_amendment_lost_its_marker(tmp_path,
 
         write(b'{"entity": "a", "patch": {"/disks/-": 3}}')
         until_shown([1, 2, 3])
+        write(b'{"entity": "a", "patch": {"/disks/-": 4}}')  # a stopping partition may apply one
+        until_shown([1, 2, 3, 4])
 
 
 @pytest.mark.parametrize("outcome", ["abort", "commit"])

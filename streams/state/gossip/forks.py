@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final
 
+from connectors.errors import OpenTransactionError
 from connectors.log import Log, RecordRange
 from connectors.retries import Retries
 from schemas.log_trouble import LogForkedError
@@ -39,16 +40,24 @@ class SharedRecords:
         self._reader = reader
 
     async def check(self, partition: int) -> None:
-        """Raise `LogForkedError` if the log lacks the last record, unless that has expired."""
+        """Look up the last record, unless that has expired.
+
+        Raises:
+            LogForkedError: The log lacks it.
+            OpenTransactionError: Its offset cannot be read yet.
+        """
         last = self.last.get(partition)
         if last is None:
             return
         if last.offset < (await self._log.start_offsets(STATE, [partition]))[partition]:
             return
-        if last.offset < (await self._log.end_offsets(STATE, [partition]))[partition]:
+        stable_offset = (await self._log.end_offsets(STATE, [partition]))[partition]
+        if last.offset < stable_offset:
             found = await self._log.read(STATE, partition, last.offset, last.offset + 1)
             if last in map(LastRecord.of, found.records):
                 return
+        elif last.offset < (await self._log.high_watermarks(STATE, [partition]))[partition]:
+            raise OpenTransactionError(STATE, partition, stable_offset)
         raise LogForkedError(STATE, partition, last.offset, self._origin, self._reader)
 
     async def follow(self, ranges: Iterable[RecordRange]) -> None:

@@ -80,5 +80,5 @@ class Output(Protocol):
         ...
 
     def note_taken(self, entity_id: str, records: Sequence[NewRecord]) -> None:
-        """Note that the result of `records` will be written, or doubted if that fails."""
+        """Note that the result of `records` is taken for writing, which may still fail."""
         ...

@@ -1,11 +1,13 @@
 """The periodic work on a node's partitions, other than snapshots."""
 
 import asyncio
+import contextlib
 import itertools
 import math
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from connectors.errors import OpenTransactionError
 from connectors.log import PartitionOffsets, TopicPartition
 from schemas.errors import LogError
 from streams.state.crdt.partition import BUCKET_COUNT
@@ -159,16 +161,20 @@ class Maintenance:
             await partition.check_logs(topic_ids, ends, comparable)
         for number, partition in active.items():
             if partition.phase is Phase.ACTIVE:
-                await partition.check_applied(Observation(applied_ends[number], bounds))
+                with contextlib.suppress(OpenTransactionError):  # a check after its end decides
+                    await partition.check_applied(Observation(applied_ends[number], bounds))
         await self._surplus.sweep(await self._log.end_offsets(STATE), topic_ids[STATE])
 
 
 def _known_ends(
     bounds: Mapping[TopicPartition, PartitionOffsets | LogError], partition: int
 ) -> dict[str, int]:
-    """Return a partition's end offsets by topic, where Kafka has told them."""
+    """Return a partition's high watermarks by topic, where Kafka has told them.
+
+    The last stable offset proves no truncation: it also falls when only a marker is lost.
+    """
     return {
-        topic: offsets.last_stable_offset
+        topic: offsets.high_watermark
         for topic in APPLIED
         if isinstance(offsets := bounds[topic, partition], PartitionOffsets)
     }

@@ -10,6 +10,7 @@ from typing import Final
 
 import structlog
 
+from connectors.errors import OpenTransactionError
 from connectors.log import Append, AtomicWriter, Log, LogRecord, NewRecord, RecordRange
 from schemas.errors import ConflictError, DwcpError, LogError, NotYetError
 from schemas.log_trouble import LogStoppedError, LogTroubleError, LogTruncatedError
@@ -361,7 +362,7 @@ class OwnedPartition:
         theirs = max(part.get(self._region, 0) for part in (vector, *excerpt.vectors.values()))
         end = self.positions[STATE]
         if theirs > end:
-            end = await log_ends.now(self.number)
+            end = await self._high_watermark()
         self._lifecycle.require_active()
         if theirs > end:
             error = LogTruncatedError(STATE, self.number, theirs, end)
@@ -508,8 +509,8 @@ class OwnedPartition:
         except LogTroubleError as error:
             await self.stop(error)
 
-    async def _high_watermark(self) -> int:
-        return (await self._context.log.high_watermarks(STATE, [self.number]))[self.number]
+    async def _high_watermark(self, topic: str = STATE) -> int:
+        return (await self._context.log.high_watermarks(topic, [self.number]))[self.number]
 
     def _on_caught_up(self, task: "asyncio.Task[None]") -> None:
         self._catch_ups.discard(task)
@@ -528,7 +529,9 @@ class OwnedPartition:
             seen = max(self.positions[topic], delivered[topic])
             ends[topic] = (await self._context.log.end_offsets(topic))[self.number]
             if ends[topic] < seen:
-                raise LogTruncatedError(topic, self.number, seen, ends[topic])
+                if (high_watermark := await self._high_watermark(topic)) < seen:
+                    raise LogTruncatedError(topic, self.number, seen, high_watermark)
+                raise OpenTransactionError(topic, self.number, ends[topic])
         await self._amender.load(self.positions, ends[STATE])
         self._detour.load(ends[STATE])
         if note := self._snapshots.review_note:  # reviews must see what their writers had seen

@@ -64,6 +64,9 @@ class AppliedRecords:
             tp: The partition.
             bounds: Its offsets and leader epoch.
             position: The next offset to apply, from before `bounds` was asked for.
+
+        Raises:
+            OpenTransactionError: The election has lost a marker, which hides applied records.
         """
         if self.leader_epoch is None:
             self.leader_epoch = bounds.leader_epoch
@@ -98,14 +101,17 @@ class AppliedRecords:
         differing = next((at for at, crc in applied.items() if stored.get(at) != crc), None)
         if differing is None:
             return None
-        if differing > first:
+        is_hidden = bounds.last_stable_offset <= differing < bounds.high_watermark
+        if differing > first and not is_hidden:
             return max(at for at in applied if at < differing) + 1
         failure = (await log.check_positions({tp: position})).get(tp)
-        if isinstance(failure, OpenTransactionError):
-            return first
-        if failure is not None and not isinstance(failure, LogDivergedError):
+        if isinstance(failure, LogDivergedError):
+            return min(differing, failure.diverged_at)
+        if is_hidden:
+            raise OpenTransactionError(*tp, bounds.last_stable_offset)
+        if failure is not None and not isinstance(failure, OpenTransactionError):
             raise failure
-        return min(first, failure.diverged_at) if failure else first
+        return first
 
 
 def to_headers(applied: Mapping[str, AppliedRecords]) -> Headers:

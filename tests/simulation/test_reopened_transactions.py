@@ -1,0 +1,102 @@
+"""An election loses a marker that readers have seen, so applied records are hidden again."""
+
+import json
+import time
+from unittest.mock import patch
+
+import pytest
+
+from connectors.log import NewRecord
+from connectors.memory import MemoryLog
+from schemas.errors import LogUnavailableError
+from streams.state.crdt.merging import Buckets
+from streams.topics import STATE
+from tests.harness.simulated.topology import federate, simulated
+
+PARTITION = STATE, 0
+
+
+async def add(region):
+    record = NewRecord(None, json.dumps({"entity": "vm/1", "add": {"/n": 1}}).encode())
+    return (await MemoryLog(region.cluster).append(*PARTITION, [record]))[0]
+
+
+def shown(region):
+    entity = region.node.manager.view.store.get("vm/1")
+    return entity and entity.materialise()
+
+
+async def with_lost_marker(*, has_election=True):
+    """Both regions apply three records of `a`. Its broker then takes the last two for open."""
+    pair = await federate(["ab"], partition_count=1)
+    await pair.start()
+    await pair.sleep(2)
+    cluster = pair["a"].cluster
+    offsets = [await add(pair["a"]) for _ in range(3)]
+    await pair.sleep(1)
+    await pair["a"].node.snapshot()
+    assert shown(pair["b"]) == {"n": 3}
+    if has_election:
+        cluster.cut_end(*PARTITION, cluster.bounds(PARTITION).high_watermark)
+    cluster.open_transactions[PARTITION] = offsets[1]
+    return pair, offsets[1]
+
+
+@pytest.mark.parametrize("has_election", [False, True])
+@pytest.mark.parametrize("restarted", ["", "a", "b"])
+@simulated
+async def test_both_regions_go_on_once_the_commit_is_restored(restarted, has_election):
+    pair, _ = await with_lost_marker(has_election=has_election)
+    for name in restarted:
+        pair.kill(name)
+        await pair.start(name)
+    await pair.sleep(40)
+
+    del pair["a"].cluster.open_transactions[PARTITION]
+    await add(pair["a"])
+    await pair.sleep(40)
+
+    assert [shown(pair[name]) for name in "ab"] == [{"n": 4}] * 2
+    assert pair["b"].origin("a")["state"] == "up"
+
+
+@simulated
+async def test_the_partition_stops_if_the_applied_records_are_aborted():
+    pair, first_offset = await with_lost_marker()
+    region = pair["a"]
+    await pair.sleep(40)
+    assert not region.node.manager.troubles
+
+    region.cluster.abort(PARTITION, first_offset, first_offset + 2)
+    del region.cluster.open_transactions[PARTITION]
+    await add(region)
+    await pair.sleep(40)
+
+    assert "lost already applied records" in str(region.node.manager.troubles[0])
+
+
+@simulated
+async def test_a_sender_resumes_at_a_hidden_offset_after_an_outage():
+    pair, _ = await with_lost_marker()
+    region = pair["a"]
+    with patch.object(region.cluster, "check_unchanged", side_effect=LogUnavailableError("away")):
+        region.cluster.appended.set()
+        await pair.sleep(0.1)
+    await pair.sleep(10)
+
+    del region.cluster.open_transactions[PARTITION]
+    await add(region)
+    await pair.sleep(1)
+
+    assert shown(pair["b"]) == {"n": 4}
+
+
+@simulated
+async def test_a_peer_s_bucket_may_have_hidden_records():
+    pair, _ = await with_lost_marker()
+    region = pair["a"]
+    buckets = Buckets({}, {"a": await add(region) + 1})
+
+    await region.node.manager.get(0).merge_buckets(buckets, (), time.monotonic())
+
+    assert 0 in region.node.manager.active
