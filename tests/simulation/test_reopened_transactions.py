@@ -100,3 +100,51 @@ async def test_a_peer_s_bucket_may_have_hidden_records():
     await region.node.manager.get(0).merge_buckets(buckets, (), time.monotonic())
 
     assert 0 in region.node.manager.active
+
+
+async def reading_kafka():
+    """`b` applies three records of `a`, whose node then dies."""
+    pair = await federate(["ab"], partition_count=1)
+    pair["b"].reads_kafka_of = ("a",)
+    await pair.start()
+    await pair.sleep(2)
+    offsets = [await add(pair["a"]) for _ in range(3)]
+    await pair.sleep(1)
+    pair.kill("a")
+    return pair, offsets
+
+
+def fallback_error(region):
+    return region.node.status()["fallbacks"]["a"]["error"]
+
+
+@simulated
+async def test_a_fallback_begins_once_the_commit_is_restored():
+    pair, offsets = await reading_kafka()
+    cluster = pair["a"].cluster
+    cluster.open_transactions[PARTITION] = offsets[1]
+    await pair.sleep(30)
+    assert "an open transaction hides" in fallback_error(pair["b"])
+
+    del cluster.open_transactions[PARTITION]
+    await add(pair["a"])
+    await pair.sleep(30)
+
+    assert shown(pair["b"]) == {"n": 4}
+    assert not fallback_error(pair["b"])
+
+
+@simulated
+async def test_an_open_transaction_does_not_hide_a_divergence_from_a_fallback():
+    pair, _ = await reading_kafka()
+    await pair.sleep(30)
+    cluster = pair["a"].cluster
+    lost_offset = await add(pair["a"])
+    await pair.sleep(1)
+
+    cluster.cut_end(*PARTITION, lost_offset)
+    cluster.open_transactions[PARTITION] = lost_offset
+    await add(pair["a"])
+    await pair.sleep(30)
+
+    assert "its new leader lost the records" in fallback_error(pair["b"])
