@@ -14,7 +14,6 @@ EXPECTED = [
     "this kind of installation keeps no wheel",  # the kind `wheel` runs that test
     # What `.ci/install-tools` cannot provide.
     "this kernel is older than",
-    "neither `docker compose` nor `docker-compose`",
     "no container engine: ",
     "this machine has no IPv6",
 ]
