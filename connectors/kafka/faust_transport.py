@@ -4,6 +4,8 @@ Faust reads aborted records too, unless it runs transactions of its own. Nodes w
 state and mirror topics in transactions, and abort some.
 """
 
+import asyncio
+from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -29,8 +31,24 @@ def _is_abort_marker(_records: PartitionRecords, batch: Any) -> bool:
     return marker is not None and bool(ControlRecord.parse(marker.key) == ABORT_MARKER)
 
 
+def _copy_outcome(original: asyncio.Future[Any], sent: asyncio.Future[Any]) -> None:
+    if original.done() or sent.cancelled():
+        return
+    if error := sent.exception():
+        original.set_exception(error)
+    else:
+        original.set_result(sent.result())
+
+
 class _ThreadedProducer(driver.ThreadedProducer):  # type: ignore[misc] # faust is untyped
     _new_producer = using(driver.ThreadedProducer._new_producer, aiokafka=_CLIENTS)  # noqa: SLF001
+
+    async def publish_message(self, fut_other: Any, wait: bool = False) -> Any:  # noqa: FBT001, FBT002
+        """Faust sends a copy of the message, and never resolves the one that its caller awaits."""
+        sent = await super().publish_message(fut_other, wait)
+        loop = fut_other.get_loop()
+        sent.add_done_callback(partial(loop.call_soon_threadsafe, _copy_outcome, fut_other))
+        return sent
 
 
 class Producer(driver.Producer):  # type: ignore[misc] # faust is untyped

@@ -32,6 +32,7 @@ from streams.topics import MERGED
 CHECK_S: Final = 2.0
 POLL_S: Final = 0.1
 DRAIN_S: Final = 20.0  # at a stop; Kubernetes kills after 30 s by default
+LEAVE_S: Final = 3.0  # then the group waits for the session's timeout
 
 T = TypeVar("T")
 
@@ -46,6 +47,15 @@ class _Thread(faust_consumer.ConsumerThread):
             fetcher = self._ensure_consumer()._fetcher  # noqa: SLF001 - the public call would wait
             fetcher.request_offset_reset([tp], OffsetResetStrategy.EARLIEST)
         return super().seek_to_commit(tp, commit)
+
+    async def on_thread_stop(self) -> None:
+        """Leave the group, but do not wait for a silent coordinator."""
+        leaving = asyncio.ensure_future(super().on_thread_stop())
+        await asyncio.wait({leaving}, timeout=LEAVE_S)
+        if leaving.cancel():
+            await self._ensure_consumer()._client.close()  # noqa: SLF001 - there is no public way
+        else:
+            leaving.result()
 
     async def rejoin(self) -> Epoch:
         """Start a rebalance with fresh metadata; return the epoch that it ends."""

@@ -8,6 +8,7 @@ import asyncio
 from typing import Any, Final
 
 from connectors.kafka import faust_transport
+from connectors.kafka.producer.producers import STOP_S, stop_producer
 from dwcp.faust.consumer import Consumer
 from schemas.errors import LogError
 
@@ -17,22 +18,42 @@ POLL_S: Final = 0.1
 
 
 class _Producer(faust_transport.Producer):
-    """Faust's `flush` gives up after 0.1 s without progress, and only logs a refused record."""
+    """Tells when the tables' changes are stored, and drops unsent ones at a stop.
+
+    Faust's `flush` gives up after 0.1 s without progress, and only logs a refused record.
+    Dropping a change loses nothing: its event is not committed, and comes again. A record of
+    another topic may come from a timer or a request, so a stop waits for it.
+    """
+
+    _producer: Any
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         self._unstored: set[asyncio.Future[Any]] = set()
+        self._unsent_records: set[asyncio.Future[Any]] = set()  # of other topics than changelogs
         self._refusal: LogError | None = None
+
+    async def send(self, topic: str, *args: Any, **options: Any) -> Any:
+        sent = await super().send(topic, *args, **options)
+        if topic not in self.app.tables.changelog_topics:
+            self._track(sent)
+        return sent
 
     def send_soon(self, sent: Any) -> None:
         if sent.message.channel.get_topic_name() in self.app.tables.changelog_topics:
             self._unstored.add(sent)
             sent.add_done_callback(self._settle)
+        else:
+            self._track(sent)
         super().send_soon(sent)
+
+    def _track(self, sent: asyncio.Future[Any]) -> None:
+        self._unsent_records.add(sent)
+        sent.add_done_callback(self._unsent_records.discard)
 
     def _settle(self, sent: Any) -> None:
         self._unstored.discard(sent)
-        if (error := sent.exception()) and not self._refusal:
+        if (error := sent.exception()) and not self._refusal and not self.should_stop:
             message = sent.message
             self._refusal = LogError(
                 f"{message.channel.get_topic_name()} did not store the key {message.key!r} "
@@ -45,7 +66,37 @@ class _Producer(faust_transport.Producer):
         """Wait for the tables' changes so far, and tell whether Kafka has them all."""
         if self._unstored and (await asyncio.wait(self._unstored, timeout=STORED_S))[1]:
             return False
-        return self._refusal is None
+        return self._refusal is None and not self.should_stop
+
+    async def flush(self) -> None:
+        """Wait until all is sent; once the app stops, only for records outside changelogs."""
+        flushing = asyncio.ensure_future(super().flush())
+        try:
+            while self._unsent_records or not self.app.should_stop:
+                await asyncio.wait({flushing}, timeout=POLL_S)
+                if flushing.done():
+                    flushing.result()
+                    return
+        finally:
+            flushing.cancel()
+
+    async def on_stop(self) -> None:
+        """Drop the unsent changes of tables, for which aiokafka would wait without limit."""
+        await self.flush()
+        if self._unstored and self._producer is not None:
+            self.log.warning("Stopping with %d table changes unsent", len(self._unstored))
+            while not self.buffer.pending.empty():
+                self.buffer.pending.get_nowait()
+            await self.buffer.stop()
+            await self._abandon()
+        await super().on_stop()
+
+    async def _abandon(self) -> None:
+        producer, self._producer = self._producer, None
+        try:
+            await asyncio.wait_for(stop_producer(producer), 2 * STOP_S)
+        except TimeoutError:  # a silent broker has a request, which Faust gives 20 minutes
+            await producer.client.close()
 
 
 class CommittedTransport(faust_transport.Transport):

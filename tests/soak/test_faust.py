@@ -4,6 +4,8 @@
 
 import json
 import random
+import signal
+import subprocess
 from functools import partial
 
 import psutil
@@ -11,7 +13,8 @@ import pytest
 from confluent_kafka import Producer
 
 from schemas.partitioning import partition_of
-from tests.harness.faust_workers import WITH_MERGED_TOPIC, Shop, documents, lag
+from tests.harness.faults.signals import pause, resume
+from tests.harness.faust_workers import WITH_MERGED_TOPIC, Shop, documents, http, lag
 from tests.harness.polling import eventually
 from tests.harness.regions import running_regions
 from tests.harness.servers import call
@@ -48,6 +51,70 @@ def test_workers_wait_for_kafka_and_can_be_stopped_meanwhile(region, tmp_path):
     down, up = (lambda: call(region.broker.stop())), (lambda: call(region.broker.start()))
     with Shop(region, tmp_path) as shop:
         shop.count_through([(shop.join, 0), (shop.join, 4), (down, 15), (shop.stop, 0), (up, 5)])
+
+
+def hold_event(shop, folder, change_count, receipt_topic=None):
+    """Start a worker, and return the document of the event that its agent now waits in."""
+    document = {"held": {"change_count": change_count, "receipt_topic": receipt_topic}}
+    shop.join()
+    http(f"{shop.region.url}/state", {"entity": "first", "document": {}})
+    shop.until_table({"first": {}})
+    http(f"{shop.region.url}/state", {"entity": "late", "document": document})
+    shop.until((folder / "held").exists, "the event")
+    return document
+
+
+def release_event(shop, folder):
+    [worker] = shop.workers.values()
+    worker.send_signal(signal.SIGHUP)
+    shop.until((folder / "stored").exists, "the table's changes")
+
+
+@pytest.mark.parametrize(("is_silent", "change_count"), [(False, 1), (False, 2_000), (True, 1)])
+def test_a_worker_stops_with_unsent_table_changes(region, tmp_path, is_silent, change_count):
+    broker = region.broker
+    with Shop(region, tmp_path) as shop:
+        document = hold_event(shop, tmp_path, change_count)
+        if is_silent:
+            pause(broker.pid)
+        else:
+            call(broker.stop())
+        try:
+            release_event(shop, tmp_path)
+            shop.stop()
+        finally:
+            if is_silent:
+                resume(broker.pid)
+            else:
+                call(broker.start())
+
+        shop.kafka = StockKafka(broker.bootstrap)  # the old admin client misses the restart
+        shop.join()
+        shop.until_table({"late": document})
+
+
+def test_a_stopping_worker_waits_to_send_the_app_s_own_records(region, tmp_path):
+    with Shop(region, tmp_path) as shop:
+        shop.kafka.create("receipts")
+        hold_event(shop, tmp_path, 1, "receipts")
+        call(region.broker.stop())
+        release_event(shop, tmp_path)
+        [worker] = shop.workers.values()
+
+        worker.terminate()
+        with pytest.raises(subprocess.TimeoutExpired):
+            worker.wait(60)
+        call(region.broker.start())
+
+        assert worker.wait(TIMEOUT_S) == 0
+        assert shop.kafka.values("receipts") == [b"stored"]
+
+
+def test_table_changes_of_a_threaded_producer_are_committed(region, tmp_path, monkeypatch):
+    monkeypatch.setenv("SHOP_THREADED", "1")
+    with Shop(region, tmp_path) as shop:
+        shop.count_through([(shop.join, 2)])
+        shop.stop()
 
 
 def test_a_node_s_memory_stays_flat_through_a_million_changes_in_transactions(region):

@@ -58,8 +58,8 @@ THEIRS = {
     " _new_consumer_thread _is_changelog_tp _active_partitions _read_offset _committed_offset"
     " _acked _acked_index _filter_tps_with_pending_acks _filter_committable_offsets"
     " _commit_offsets verify_all_partitions_active on_stop",
-    driver.Producer: "create_threaded_producer _producer_type _settings_default",
-    driver.ThreadedProducer: "_new_producer",
+    driver.Producer: "create_threaded_producer _producer_type _settings_default _producer",
+    driver.ThreadedProducer: "_new_producer publish_message",
     driver.Transport: "_really_create_topic",
     PartitionAssignor: "_perform_assignment",
     Conductor: "_tp_to_callback_lock",
@@ -77,12 +77,12 @@ OURS = {
     " _init",
     "connectors/kafka/broker_connection.py": "_replace_at_s _send_own _versions_of _transfer"
     " _connect_counting _send_untimed _report",
-    "connectors/kafka/faust_transport.py": "_is_abort_marker",
+    "connectors/kafka/faust_transport.py": "_is_abort_marker _copy_outcome",
     "connectors/kafka/producer/batches.py": "_compressed _replace",
     "connectors/kafka/producer/producers.py": "_give_up _end_waiting",
     "streams/ownership/io/rejoin.py": "",
     "streams/worker/faust_driver.py": "_has_room _create_member _as_record _is_round_small",
-    "dwcp/faust/driver.py": "_unstored _refusal _settle",
+    "dwcp/faust/driver.py": "_unstored _unsent_records _refusal _settle _track _abandon",
     "dwcp/faust/consumer.py": "_cluster _checking _ask _check_topics _watch_topics"
     " _is_drain_over _last_ids _is_new _collect_acks _progress _watch_lag _report_ends",
     "dwcp/faust/forwarding.py": "_options_for _is_read_as_json _groups _put_versions _recall"
