@@ -45,7 +45,11 @@ class _ThreadedProducer(driver.ThreadedProducer):  # type: ignore[misc] # faust 
 
     async def publish_message(self, fut_other: Any, wait: bool = False) -> Any:  # noqa: FBT001, FBT002
         """Faust sends a copy of the message, and never resolves the one that its caller awaits."""
-        sent = await super().publish_message(fut_other, wait)
+        try:
+            sent = await super().publish_message(fut_other, wait)
+        except errors.KafkaError as error:  # it would end the task that sends all later messages
+            sent = asyncio.get_running_loop().create_future()
+            sent.set_exception(error)
         loop = fut_other.get_loop()
         sent.add_done_callback(partial(loop.call_soon_threadsafe, _copy_outcome, fut_other))
         return sent

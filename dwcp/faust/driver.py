@@ -7,6 +7,8 @@ when one moves.
 import asyncio
 from typing import Any, Final
 
+from faust import current_event
+
 from connectors.kafka import faust_transport
 from connectors.kafka.producer.producers import STOP_S, stop_producer
 from dwcp.faust.consumer import Consumer
@@ -21,8 +23,9 @@ class _Producer(faust_transport.Producer):
     """Tells when the tables' changes are stored, and drops unsent ones at a stop.
 
     Faust's `flush` gives up after 0.1 s without progress, and only logs a refused record.
-    Dropping a change loses nothing: its event is not committed, and comes again. A record of
-    another topic may come from a timer or a request, so a stop waits for it.
+    Dropping a change loses nothing: its event is not committed, and comes again. Other records
+    may come from a timer or a request, so a stop waits for them. That includes a change
+    without an event, which `use_partitioner` allows.
     """
 
     _producer: Any
@@ -30,7 +33,7 @@ class _Producer(faust_transport.Producer):
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         self._unstored: set[asyncio.Future[Any]] = set()
-        self._unsent_records: set[asyncio.Future[Any]] = set()  # of other topics than changelogs
+        self._unsent_records: set[asyncio.Future[Any]] = set()  # that must not be dropped
         self._refusal: LogError | None = None
 
     async def send(self, topic: str, *args: Any, **options: Any) -> Any:
@@ -40,10 +43,11 @@ class _Producer(faust_transport.Producer):
         return sent
 
     def send_soon(self, sent: Any) -> None:
-        if sent.message.channel.get_topic_name() in self.app.tables.changelog_topics:
+        is_change = sent.message.channel.get_topic_name() in self.app.tables.changelog_topics
+        if is_change:
             self._unstored.add(sent)
             sent.add_done_callback(self._settle)
-        else:
+        if not is_change or current_event() is None:
             self._track(sent)
         super().send_soon(sent)
 
@@ -63,27 +67,37 @@ class _Producer(faust_transport.Producer):
             self.add_future(self.app.crash(self._refusal))
 
     async def store_changelogs(self) -> bool:
-        """Wait for the tables' changes so far, and tell whether Kafka has them all."""
-        if self._unstored and (await asyncio.wait(self._unstored, timeout=STORED_S))[1]:
+        """Wait for the records so far, and tell whether Kafka has all of the tables' changes."""
+        unsent = self._unstored | self._unsent_records
+        if unsent and (await asyncio.wait(unsent, timeout=STORED_S))[1]:
             return False
         return self._refusal is None and not self.should_stop
 
     async def flush(self) -> None:
-        """Wait until all is sent; once the app stops, only for records outside changelogs."""
+        """Wait until all is sent; once the app stops, only for what must not be dropped."""
         flushing = asyncio.ensure_future(super().flush())
         try:
-            while self._unsent_records or not self.app.should_stop:
+            while not self.app.should_stop:
                 await asyncio.wait({flushing}, timeout=POLL_S)
                 if flushing.done():
                     flushing.result()
                     return
         finally:
             flushing.cancel()
+        await self._wait_for_records()
+
+    async def _wait_for_records(self) -> None:
+        unsent = set(self._unsent_records)  # requests may go on adding more
+        while unsent and not self.crashed and self.buffer.state == "running":
+            _, unsent = await asyncio.wait(unsent, timeout=POLL_S)
 
     async def on_stop(self) -> None:
         """Drop the unsent changes of tables, for which aiokafka would wait without limit."""
-        await self.flush()
-        if self._unstored and self._producer is not None:
+        if self._producer is None or self.app.conf.producer_threaded:  # the thread has ended
+            await super().on_stop()
+            return
+        await self._wait_for_records()
+        if self._unstored and not self._unsent_records:
             self.log.warning("Stopping with %d table changes unsent", len(self._unstored))
             while not self.buffer.pending.empty():
                 self.buffer.pending.get_nowait()

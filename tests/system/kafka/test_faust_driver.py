@@ -8,13 +8,17 @@ import faust
 import pytest
 from aiokafka.coordinator.assignors.range import RangePartitionAssignor
 
+from connectors.kafka import clients
 from connectors.kafka.consumer.rounds import RESULTS_MAX
 from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord, TopicSpec
+from dwcp.faust import App
 from streams.state.agents import _apply_all
 from streams.state.partitions import round_applier
 from streams.worker.app import AgentMonitor
 from streams.worker.faust_driver import DELIVERIES_MAX, PromptTransport
+from tests.harness.kafka import unique_topic
+from tests.harness.stock import StockKafka
 from tests.harness.waiting import pause_s, until
 
 COUNT = 3_000
@@ -82,3 +86,34 @@ async def test_a_backlog_comes_in_batches_and_stays_in_kafka(
     assert len(batch_sizes) < COUNT / 10
     assert app.monitor.events_total == app.monitor.messages_received_total == COUNT
     assert [*app.monitor.events_by_agent.values()] == [COUNT]
+
+
+@pytest.mark.parametrize("is_table", [False, True])
+async def test_a_stop_sends_the_records_that_no_event_would_send_again(
+    kafka_broker, tmp_path, monkeypatch, is_table
+):
+    send_request = clients._Sender._send_produce_req
+
+    async def send_slowly(*args):
+        await pause_s(0.15)  # Faust's flush gives up after 0.1 s
+        await send_request(*args)
+
+    monkeypatch.setattr(clients._Sender, "_send_produce_req", send_slowly)
+    name, kafka = unique_topic("sender"), StockKafka(kafka_broker.bootstrap)
+    app = App(name, broker=f"kafka://{kafka_broker.bootstrap}", datadir=tmp_path, web_enabled=False)
+    app.finalize()
+    app.producer_only = True
+    table = app.Table("rows", partitions=1, use_partitioner=True)
+    topic = table.changelog_topic if is_table else app.topic(name)
+    kafka.create(topic.get_topic_name())
+    await app.start()
+    await app.producer._producer.partitions_for(topic.get_topic_name())
+
+    for number in range(COUNT):
+        if is_table:
+            table[str(number)] = "x" * 100
+        else:
+            topic.send_soon(value="x" * 100)
+    await app.stop()
+
+    assert len(kafka.values(topic.get_topic_name())) == COUNT
