@@ -792,6 +792,10 @@ class Log(Protocol):
         """Return the keys in [from_offset, to_offset), also those of aborted records."""
         ...
 
+    async def written_record(self, tp: TopicPartition, offset: int) -> LogRecord | None:
+        """Return the record at an offset below the high watermark, committed or not."""
+        ...
+
     def tail(
         self,
         topic: str,

@@ -137,6 +137,10 @@ class MemoryLog:
         records = self._cluster.read_uncommitted((topic, partition))
         return {r.key for r in records if r.key is not None and from_offset <= r.offset < to_offset}
 
+    async def written_record(self, tp: TopicPartition, offset: int) -> LogRecord | None:
+        """See `Log`."""
+        return next((r for r in self._cluster.read_uncommitted(tp) if r.offset == offset), None)
+
     async def tail(
         self,
         topic: str,

@@ -9,20 +9,21 @@ import pytest
 from connectors.log import NewRecord
 from connectors.memory import MemoryLog
 from schemas.errors import LogUnavailableError
+from schemas.partitioning import partition_of
 from streams.state.crdt.merging import Buckets
-from streams.topics import STATE
+from streams.topics import REPLICA, STATE
 from tests.harness.simulated.topology import federate, simulated
 
 PARTITION = STATE, 0
 
 
-async def add(region):
-    record = NewRecord(None, json.dumps({"entity": "vm/1", "add": {"/n": 1}}).encode())
-    return (await MemoryLog(region.cluster).append(*PARTITION, [record]))[0]
+async def add(region, entity_id="vm/1", partition=0):
+    record = NewRecord(None, json.dumps({"entity": entity_id, "add": {"/n": 1}}).encode())
+    return (await MemoryLog(region.cluster).append(STATE, partition, [record]))[0]
 
 
-def shown(region):
-    entity = region.node.manager.view.store.get("vm/1")
+def shown(region, entity_id="vm/1"):
+    entity = region.node.manager.view.store.get(entity_id)
     return entity and entity.materialise()
 
 
@@ -60,19 +61,60 @@ async def test_both_regions_go_on_once_the_commit_is_restored(restarted, has_ele
     assert pair["b"].origin("a")["state"] == "up"
 
 
+@pytest.mark.parametrize("aborted_count", [1, 2])  # with 1, another producer wrote the last record
 @simulated
-async def test_the_partition_stops_if_the_applied_records_are_aborted():
+async def test_the_partition_stops_if_the_applied_records_are_aborted(aborted_count):
     pair, first_offset = await with_lost_marker()
     region = pair["a"]
     await pair.sleep(40)
     assert not region.node.manager.troubles
 
-    region.cluster.abort(PARTITION, first_offset, first_offset + 2)
+    region.cluster.abort(PARTITION, first_offset, first_offset + aborted_count)
     del region.cluster.open_transactions[PARTITION]
     await add(region)
     await pair.sleep(40)
 
     assert "lost already applied records" in str(region.node.manager.troubles[0])
+
+
+@simulated
+async def test_a_hidden_replica_topic_does_not_hide_a_rewritten_state_topic():
+    pair = await federate(["ab"], partition_count=1)
+    await pair.start()
+    await pair.sleep(2)
+    region, cluster = pair["a"], pair["a"].cluster
+    replica_offset = cluster.bounds((REPLICA, 0)).high_watermark
+    await add(pair["b"])
+    offsets = [await add(region) for _ in range(3)]
+    await pair.sleep(1)
+    lost_count = cluster.bounds(PARTITION).high_watermark - offsets[1]
+
+    cluster.cut_end(REPLICA, 0, cluster.bounds((REPLICA, 0)).high_watermark)
+    cluster.open_transactions[REPLICA, 0] = replica_offset
+    cluster.cut_end(*PARTITION, offsets[1])
+    for _ in range(lost_count + 2):
+        await add(region, "vm/2")
+    await pair.sleep(40)
+
+    assert "lost already applied records" in str(region.node.manager.troubles[0])
+
+
+@simulated
+async def test_a_new_session_sends_the_other_partitions():
+    pair = await federate(["ab"], partition_count=2)
+    await pair.start()
+    await pair.sleep(2)
+    entity_ids = {partition_of(f"vm/{n}", 2): f"vm/{n}" for n in range(20)}
+    offsets = [await add(pair["a"], entity_ids[0]) for _ in range(3)]
+    await pair.sleep(1)
+    pair["a"].cluster.open_transactions[PARTITION] = offsets[1]
+
+    pair.kill("b")
+    await pair.start("b")
+    await add(pair["a"], entity_ids[1], 1)
+    await pair.sleep(40)
+
+    assert shown(pair["b"], entity_ids[1]) == {"n": 1}
 
 
 @simulated
@@ -119,12 +161,12 @@ def fallback_error(region):
 
 
 @simulated
-async def test_a_fallback_begins_once_the_commit_is_restored():
+async def test_a_fallback_goes_on_once_the_commit_is_restored():
     pair, offsets = await reading_kafka()
     cluster = pair["a"].cluster
     cluster.open_transactions[PARTITION] = offsets[1]
     await pair.sleep(30)
-    assert "an open transaction hides" in fallback_error(pair["b"])
+    assert not fallback_error(pair["b"])
 
     del cluster.open_transactions[PARTITION]
     await add(pair["a"])
@@ -132,6 +174,20 @@ async def test_a_fallback_begins_once_the_commit_is_restored():
 
     assert shown(pair["b"]) == {"n": 4}
     assert not fallback_error(pair["b"])
+
+
+@simulated
+async def test_an_open_transaction_does_not_hide_a_restore_from_a_fallback():
+    pair, offsets = await reading_kafka()
+    cluster = pair["a"].cluster
+
+    cluster.cut_end(*PARTITION, offsets[1])
+    cluster.open_transactions[PARTITION] = offsets[1]
+    for _ in offsets:
+        await add(pair["a"])
+    await pair.sleep(30)
+
+    assert "was restored from a backup" in fallback_error(pair["b"])
 
 
 @simulated
@@ -147,4 +203,4 @@ async def test_an_open_transaction_does_not_hide_a_divergence_from_a_fallback():
     await add(pair["a"])
     await pair.sleep(30)
 
-    assert "its new leader lost the records" in fallback_error(pair["b"])
+    assert "b has a record of a at offset 4 that a does not" in fallback_error(pair["b"])

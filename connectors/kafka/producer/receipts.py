@@ -11,7 +11,7 @@ recreated or truncated would end elsewhere.
 import asyncio
 import contextlib
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from aiokafka import errors
@@ -30,7 +30,7 @@ from connectors.kafka.errors import leader_error
 from connectors.kafka.protocol.error_codes import broker_error, raise_for
 from connectors.kafka.protocol.fetch import Fetch, PartitionData, PartitionFetch
 from connectors.kafka.protocol.requests import READ_COMMITTED, READ_UNCOMMITTED
-from connectors.log import EpochOffset, TopicPartition
+from connectors.log import EpochOffset, LogRecord, TopicPartition
 from schemas.errors import LogError, LogUnavailableError, OffsetOutOfRangeError
 
 SCAN_BYTES: Final = 1 << 20
@@ -217,14 +217,26 @@ async def written_keys(cluster: Cluster, tp: TopicPartition, offsets: range) -> 
     keys: set[bytes] = set()
     at = offsets.start
     while at < offsets.stop:
-        data = await read_uncommitted(cluster, tp, at, SCAN_BYTES)
-        scan = scan_fetch(data, at, (), is_for_producing=False)
-        if scan.error is not None:
-            raise scan.error
-        records = (record for batch in scan.batches for record in read_records(batch))
+        records, at = await _written_from(cluster, tp, at, SCAN_BYTES)
         keys.update(r.key for r in records if r.key is not None and r.offset in offsets)
-        at = scan.next_offset
     return keys
+
+
+async def written_record(cluster: Cluster, tp: TopicPartition, offset: int) -> LogRecord | None:
+    """See `Log`."""
+    records, _ = await _written_from(cluster, tp, offset, 1)
+    return next((record for record in records if record.offset == offset), None)
+
+
+async def _written_from(
+    cluster: Cluster, tp: TopicPartition, offset: int, bytes_max: int
+) -> tuple[Iterator[LogRecord], int]:
+    """Return the records of one uncommitted fetch, and the offset after them."""
+    data = await read_uncommitted(cluster, tp, offset, bytes_max)
+    scan = scan_fetch(data, offset, (), is_for_producing=False)
+    if scan.error is not None:
+        raise scan.error
+    return (record for batch in scan.batches for record in read_records(batch)), scan.next_offset
 
 
 async def _fetch(

@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final
 
-from connectors.errors import OpenTransactionError
 from connectors.log import Log, RecordRange
 from connectors.retries import Retries
 from schemas.log_trouble import LogForkedError
@@ -40,24 +39,21 @@ class SharedRecords:
         self._reader = reader
 
     async def check(self, partition: int) -> None:
-        """Look up the last record, unless that has expired.
-
-        Raises:
-            LogForkedError: The log lacks it.
-            OpenTransactionError: Its offset cannot be read yet.
-        """
+        """Raise `LogForkedError` if the log lacks the last record, unless that has expired."""
         last = self.last.get(partition)
         if last is None:
             return
         if last.offset < (await self._log.start_offsets(STATE, [partition]))[partition]:
             return
-        stable_offset = (await self._log.end_offsets(STATE, [partition]))[partition]
-        if last.offset < stable_offset:
+        if last.offset < (await self._log.end_offsets(STATE, [partition]))[partition]:
             found = await self._log.read(STATE, partition, last.offset, last.offset + 1)
             if last in map(LastRecord.of, found.records):
                 return
         elif last.offset < (await self._log.high_watermarks(STATE, [partition]))[partition]:
-            raise OpenTransactionError(STATE, partition, stable_offset)
+            # A lost marker hides it. Waiting for that would hold up a session's other partitions.
+            hidden = await self._log.written_record((STATE, partition), last.offset)
+            if hidden is not None and LastRecord.of(hidden) == last:
+                return
         raise LogForkedError(STATE, partition, last.offset, self._origin, self._reader)
 
     async def follow(self, ranges: Iterable[RecordRange]) -> None:

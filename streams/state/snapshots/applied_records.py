@@ -41,6 +41,7 @@ class AppliedRecords:
         self.leader_epoch = leader_epoch
         self.checksums = deque(checksums, RECORDS_MAX)
         self._election: PartitionOffsets | None = None
+        self._reopened: set[int] = set()  # first offsets of transactions that lost their marker
 
     def note(self, records: Iterable[LogRecord]) -> None:
         """Remember records that were applied; their offsets ascend."""
@@ -72,6 +73,8 @@ class AppliedRecords:
             self.leader_epoch = bounds.leader_epoch
         if bounds.leader_epoch < self.leader_epoch:  # a former leader has answered
             return None
+        if (aborted_at := await self._find_abort(log, tp, bounds)) is not None:
+            return aborted_at
         if bounds.leader_epoch > self.leader_epoch:
             diverged_at = await self._compare(
                 log, tp, bounds, EpochOffset(position, self.leader_epoch)
@@ -85,6 +88,19 @@ class AppliedRecords:
                 self.leader_epoch = bounds.leader_epoch
         while len(self.checksums) > 1 and self.checksums[1][0] < position:
             self.checksums.popleft()  # the last one vouches for those before it
+        return None
+
+    async def _find_abort(
+        self, log: Log, tp: TopicPartition, bounds: PartitionOffsets
+    ) -> int | None:
+        """A later record's checksum does not vouch for a transaction that ends a second time."""
+        for offset in sorted(self._reopened):
+            if offset >= bounds.last_stable_offset:
+                break
+            is_retained = offset >= bounds.start_offset
+            if is_retained and not (await log.read(*tp, offset, offset + 1)).records:
+                return offset
+            self._reopened.discard(offset)
         return None
 
     async def _compare(
@@ -108,6 +124,8 @@ class AppliedRecords:
         if isinstance(failure, LogDivergedError):
             return min(differing, failure.diverged_at)
         if is_hidden:
+            if bounds.last_stable_offset < first:
+                self._reopened.add(bounds.last_stable_offset)
             raise OpenTransactionError(*tp, bounds.last_stable_offset)
         if failure is not None and not isinstance(failure, OpenTransactionError):
             raise failure
@@ -157,12 +175,18 @@ async def find_divergence(
     if observation is None:
         observation = Observation(applied_ends(applied), await log.partition_offsets(tps))
     positions, diverged = observation.applied_ends, {}
+    hidden: OpenTransactionError | None = None
     for tp in tps:
         bounds = observation.bounds[tp]
         if not isinstance(bounds, PartitionOffsets):
             raise bounds
-        if (at := await applied[tp[0]].check(log, tp, bounds, positions[tp[0]])) is not None:
-            diverged[tp[0]] = at
+        try:
+            if (at := await applied[tp[0]].check(log, tp, bounds, positions[tp[0]])) is not None:
+                diverged[tp[0]] = at
+        except OpenTransactionError as error:
+            hidden = error
+    if hidden is not None and not diverged:
+        raise hidden
     return diverged
 
 

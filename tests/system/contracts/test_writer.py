@@ -58,6 +58,16 @@ async def test_the_keys_of_a_range_are_told(log: Log) -> None:
     assert await log.written_keys(topic, 0, offsets[1], offsets[2] + 1) == {b"b", b"c"}
 
 
+async def test_a_written_record_is_the_one_that_readers_get(log: Log) -> None:
+    topic = await new_topic(log)
+    writer = await log.open_writer(unique_topic("writer"))
+    _, offset, _ = await writer.append(topic, 0, values("a", "b", "c"))
+    await writer.close()
+
+    (record,) = flat(await take(log, topic, {0: offset}, {0: offset + 2}))[:1]
+    assert await log.written_record((topic, 0), offset) == record
+
+
 async def test_headers_times_and_tombstones_are_kept(log: Log) -> None:
     topic = await new_topic(log)
     writer = await log.open_writer(unique_topic("writer"))
@@ -215,6 +225,8 @@ async def test_what_a_killed_owner_had_under_way_is_decided_when_its_successor_i
     await producer.begin([(topic, 0)], is_patient=True)
     under_way = BatchQueue((topic, 0), [build_batch([NewRecord(b"key", b"under way")])], 1_000)
     await producer.write({(topic, 0): under_way})  # killed before the end
+    end = (await cluster.log.high_watermarks(topic, [0]))[0]
+    assert (await cluster.log.written_record((topic, 0), end - 1)).value == b"under way"
 
     successor = await cluster.log.open_writer(name)
     assert await committed(cluster.log, topic) == [b"told"]

@@ -13,7 +13,7 @@ from typing import Final
 
 import structlog
 
-from connectors.errors import LogDivergedError, OpenTransactionError
+from connectors.errors import LogDivergedError
 from connectors.log import Log, RecordRange
 from connectors.regions import check_owner, region_of
 from connectors.retries import Retries
@@ -134,8 +134,7 @@ class KafkaFallback:
                     if partition in self._errors:
                         self._note(partition, is_reading=True)
             except LogDivergedError:
-                with contextlib.suppress(OpenTransactionError):
-                    await shared.check(partition)  # its error names the remedy
+                await shared.check(partition)  # its error names the remedy
                 raise
 
     async def _is_replicated(self) -> bool:
