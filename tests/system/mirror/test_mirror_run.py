@@ -396,7 +396,8 @@ def test_different_files_share_the_work_beside_the_last_release(two_clusters):
         run.until(lambda: all(b.records(f"A.{n}") == a.records(n) for n in selected), selected)
 
     def owned(run):
-        rows = run.get("/status")["copies"]
+        # Earlier tests' commands have left rules, whose topics all processes share.
+        rows = [row for row in run.get("/status")["copies"] if row["topic"] in names]
         return {row["topic"]: len(row["partitions"]) for row in rows if row["partitions"]}
 
     with two_clusters.mirror_run(file("kept"), prefix=old) as first:

@@ -212,6 +212,8 @@ async def test_two_regions_write_avro_through_a_cut_a_schema_change_and_kills(sh
         await asyncio.to_thread(east.write, range(300 if days > 99 else 30), days * DAY_MS)
     await asyncio.to_thread(eventually, lambda: east.input_count() < 400, "compaction")
     model.compact("east")
+    for shop in (east, west):  # or Kafka removes records that the model expects to be loaded
+        await asyncio.to_thread(shop.kafka.alter, TOPIC, {"min.cleanable.dirty.ratio": "1"})
     await asyncio.to_thread(west.write, range(100, 400), 120 * DAY_MS)
     assert (await typed(f"table add {TOPIC}", east.region)).exit_code == 0
     cluster.cut("east")
