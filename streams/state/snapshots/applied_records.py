@@ -93,7 +93,7 @@ class AppliedRecords:
     async def _find_abort(
         self, log: Log, tp: TopicPartition, bounds: PartitionOffsets
     ) -> int | None:
-        """A later record's checksum does not vouch for a transaction that ends a second time."""
+        """Return the first offset of a transaction that lost its marker and was then aborted."""
         for offset in sorted(self._reopened):
             if offset >= bounds.last_stable_offset:
                 break
