@@ -106,7 +106,7 @@ async def _connect(host: str, port: int) -> socket.socket:
                 left = [one for one in left if one != place]
         raise failure
     finally:
-        await _give_up(attempts)
+        _give_up(attempts)
 
 
 async def _attempt(family: int, kind: int, protocol: int, target: Any) -> socket.socket:
@@ -121,12 +121,13 @@ async def _attempt(family: int, kind: int, protocol: int, target: Any) -> socket
     return connection
 
 
-async def _give_up(attempts: Iterable["asyncio.Task[socket.socket]"]) -> None:
+def _give_up(attempts: Iterable["asyncio.Task[socket.socket]"]) -> None:
+    """End attempts without a wait, in which a cancellation would lose the chosen socket."""
     for attempt in attempts:
-        attempt.cancel()
-    for late in await asyncio.gather(*attempts, return_exceptions=True):
-        if isinstance(late, socket.socket):
-            late.close()
+        if not attempt.done():
+            attempt.cancel()  # it closes its own socket
+        elif not attempt.cancelled() and attempt.exception() is None:
+            attempt.result().close()
 
 
 def flush_control(session: ControlConnection, wire: Wire) -> None:

@@ -165,9 +165,11 @@ class OutboundLink:
                 with contextlib.suppress(LinkError):  # it ended in another way before
                     flush_control(self.session, self._control)
             self._note_wire()
-            await self._streams.close()
-            if self._control is not None:
-                await self._control.finish()
+            try:
+                await self._streams.close()
+            finally:
+                if self._control is not None:
+                    await self._control.finish()
 
     def send(self, kind: FrameType, record: Record) -> None:
         """See `Port`."""

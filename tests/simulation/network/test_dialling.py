@@ -9,7 +9,10 @@ from typing import Any
 import pytest
 
 from schemas.errors import LinkClosedError, PeerSilentError
+from tests.harness.faults.relays import hang_up, serving
 from tests.harness.kafka import free_port
+from tests.harness.links import Region, shipping
+from tests.harness.waiting import until
 from transport.aio import connection
 from transport.aio.connection import dial, pump_control
 from transport.aio.options import rto_max_ms
@@ -35,6 +38,9 @@ class Attempts:
             await asyncio.Event().wait()
         await self._connect(one, address)
 
+    async def closed(self):
+        await until(lambda: all(one.fileno() < 0 for one in self.sockets), 1, "closed sockets")
+
 
 def listener() -> socket.socket:
     return socket.create_server(("127.0.0.1", 0))
@@ -46,7 +52,43 @@ async def test_another_attempt_begins_while_nobody_answers(monkeypatch: pytest.M
         wire = await dial(f"127.0.0.1:{server.getsockname()[1]}", WAIT_S)
     wire.close()
     assert len(attempts.sockets) == 3
-    assert all(one.fileno() < 0 for one in attempts.sockets)
+    await attempts.closed()
+
+
+@pytest.mark.parametrize("turns", range(6))
+async def test_a_dial_that_is_cancelled_as_it_connects_leaves_no_socket(monkeypatch, turns):
+    attempts = Attempts(monkeypatch, lambda number: number == 2)
+    loop, connected = asyncio.get_running_loop(), asyncio.Event()
+    connect = loop.sock_connect
+
+    async def connect_and_tell(*arguments):
+        await connect(*arguments)
+        connected.set()
+
+    monkeypatch.setattr(loop, "sock_connect", connect_and_tell)
+    with listener() as server:
+        dialling = asyncio.ensure_future(dial(f"127.0.0.1:{server.getsockname()[1]}", WAIT_S))
+        await connected.wait()
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        if not dialling.cancel():
+            dialling.result().close()
+        await asyncio.wait([dialling])
+    await attempts.closed()
+
+
+async def test_a_sender_that_is_stopped_as_its_handshake_fails_leaves_no_socket(monkeypatch):
+    attempts = Attempts(monkeypatch, lambda _: True)
+    joining = asyncio.Event()
+
+    async def join_threads_slowly(*_):
+        joining.set()
+        await asyncio.sleep(1)
+
+    monkeypatch.setattr(asyncio, "to_thread", join_threads_slowly)
+    async with serving(hang_up) as address, shipping(Region("ams"), "iad", address):
+        await joining.wait()
+    await attempts.closed()
 
 
 async def test_attempts_are_bounded_and_end_with_the_time(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -54,7 +96,7 @@ async def test_attempts_are_bounded_and_end_with_the_time(monkeypatch: pytest.Mo
     with pytest.raises(PeerSilentError, match=r"did not answer within 0\.5 s"):
         await dial("127.0.0.1:1", 0.5)
     assert len(attempts.sockets) == connection.ATTEMPTS_MAX
-    assert all(one.fileno() < 0 for one in attempts.sockets)
+    await attempts.closed()
 
 
 async def test_who_is_refused_is_told_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
