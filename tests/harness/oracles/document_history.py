@@ -13,7 +13,8 @@ from typing import Any, NamedTuple
 from tests.harness.oracles.json_document import JsonDocument
 
 EXAMPLES_MAX = 2  # of each fault
-STEPS_SHOWN = 12
+STEPS_BEFORE = 15  # of the reader's position, shown in an example
+STEPS_AFTER = 40
 
 
 class Fault(enum.StrEnum):
@@ -115,7 +116,7 @@ class DocumentJudge:
             ]
             lines += [
                 f"  {number} {step.writer} {json.dumps(step.change)} -> {step.text}"
-                for number, step in steps[-STEPS_SHOWN:]
+                for number, step in steps[max(reached - STEPS_BEFORE, 0) : reached + STEPS_AFTER]
             ]
             self.examples[fault].append("\n".join(lines))
 
