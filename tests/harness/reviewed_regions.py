@@ -91,9 +91,10 @@ class Region:
 
     def collect(self):
         members = self.world.regions.keys()
+        neighbours = [region.state.vector for region in self.world if region is not self]
         for bucket in range(BUCKET_COUNT):
             if self.name in self.state.switches:
-                self.amending.sweep(bucket, members)
+                self.amending.sweep(bucket, members, neighbours)
             self.state.collect(bucket, members)
 
     def restart(self):

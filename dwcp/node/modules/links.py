@@ -48,6 +48,7 @@ from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.move.mover import Mover
 from streams.ownership.assignment import LINK, Member
 from streams.state.admin.verifying import compare_all
+from streams.state.crdt.coverage import Vector
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.peer_kafkas import PeerKafkas
 from streams.state.gossip.remote import RemoteState
@@ -126,6 +127,7 @@ class LinksModule(Module):
         )
         self._baselines = make_baselines(node, self.senders.senders)
         view.progress.explain_with(partial(obstacle, exchange, state.transactions))
+        view.neighbour_vectors = self._neighbour_vectors
         self._gossip.is_refilling = exchange.leftovers.is_refilling
         self._verifier.has_other_history = exchange.must_not_compare
         self._verifier.unrefilled = exchange.leftovers.unrefilled
@@ -423,6 +425,15 @@ class LinksModule(Module):
         """End all sessions, because each has decided at its start what its peer may have."""
         self.exchange.follow_restrictions()
         self._node.rebalances.happened()
+
+    def _neighbour_vectors(self, partition: int) -> list[Vector]:
+        """A member is expected to get every member's log, any other peer only those it names."""
+        members = self.exchange.view.members
+        vectors: list[Vector] = []
+        for name in self.exchange.peers.members:
+            expected = dict.fromkeys(members if name in members else (), 0)
+            vectors.append({**expected, **self._gossip.vector_of(name, partition)})
+        return vectors
 
     def _hear(self, peer: str, record: Record) -> None:
         for contradiction in self._gossip.hear(peer, record):

@@ -162,6 +162,15 @@ class Sum(Contributions):
             if earlier is None or Run(*earlier.value[1:]) < seen:
                 self.fill((seen.name, resetter), (offset, *seen), write, path)
 
+    def has_resets_beyond(self, vector: Mapping[str, int], region: str) -> bool:
+        """Tell whether another region that a vector names has reset a region's run beyond it."""
+        run = self.run_of(region)
+        return any(
+            slot.offset >= vector.get(resetter, math.inf)
+            for (name, resetter), slot in self.slots.items()
+            if run and name == run.name and resetter != region
+        )
+
     def retract(self, add: Run, write: Write, path: str) -> None:
         """Take back one add of the writer's run; `add` has its number and amount."""
         run = self.run_of(write.version.region)

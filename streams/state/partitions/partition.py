@@ -284,9 +284,10 @@ class OwnedPartition:
 
     def collect(self, bucket: int) -> None:
         """Collect the garbage of a bucket."""
-        origins = self._context.view.possible_origins
+        view = self._context.view
+        origins = view.possible_origins
         if self._amender.is_on:
-            self._amender.amending.sweep(bucket, origins)
+            self._amender.amending.sweep(bucket, origins, view.neighbour_vectors(self.number))
         self.state.collect(bucket, origins)
 
     @property

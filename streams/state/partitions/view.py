@@ -5,6 +5,7 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from connectors.log import Log, LogRecord
+from streams.state.crdt.coverage import Vector
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import Merges, Opened
 from streams.state.crdt.partition import PartitionState
@@ -27,6 +28,7 @@ class StateView:
         members: These and the regions that may come back. Expiry waits for them.
         possible_origins: These and tentative peers, which may hold old writes too. Tombstones are
             kept for them, because dropping one cannot be undone.
+        neighbour_vectors: Returns what each region that we link with has applied of a partition.
         watchers: Called with the entities that changed.
         record_watchers: Called with the origin of each new record, and the record.
     """
@@ -39,6 +41,7 @@ class StateView:
         self.merges = merges
         self.opened = opened
         self.regions = self.members = self.possible_origins = frozenset({store.region})
+        self.neighbour_vectors: Callable[[int], list[Vector]] = lambda _partition: []
         self.progress = Progress()
         self.staleness = Staleness(log_)
         self.watchers: set[Callable[[list[Entity]], None]] = set()

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from schemas.registry import Record
+from streams.state.crdt.coverage import Vector
 from streams.state.crdt.entity import FINGERPRINT_MASK
 from streams.state.crdt.store import Digest, StateStore
 
@@ -52,6 +53,11 @@ class Gossip:
         if found:
             self.contradictions[peer] = self.contradictions.get(peer, 0) + len(found)
         return found
+
+    def vector_of(self, peer: str, partition: int) -> Vector:
+        """Return what a peer last said that it has applied of a partition; nothing if unknown."""
+        digest = self.peers.get(peer, Digest({})).partitions.get(partition)
+        return {} if digest is None else digest.vector
 
     def _whole(self) -> Digest:
         """Return what can be compared: not where buckets are ahead of the vector."""

@@ -5,17 +5,18 @@ of the logs. Changes that stand before it are reviewed as if it had been applied
 """
 
 import contextlib
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from typing import Final, NamedTuple
 
-from schemas.amendments import CORRECTION_ID, Step, Undo, step
+from schemas.amendments import CORRECTION_ID, Undo, step
 from schemas.changes import LATE, LATE_BLIND, StateChange, only_overwrites
 from schemas.clocks import pack_stamp, stamp_wall_ms
 from schemas.errors import ConflictError, EventError
 from schemas.event_times import is_timed
 from schemas.ids import Version
 from schemas.lifetimes import TTL
+from streams.state.crdt.coverage import Vector
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.fields import LIFETIME
 from streams.state.crdt.partition import PartitionState
@@ -137,8 +138,16 @@ class Amending:
             if entity.fields.may_have_garbage and len(entity.fields) <= SEARCHED_FIELDS_MAX:
                 self._reset_orphans(entity)
 
-    def sweep(self, bucket: int, regions: Collection[str]) -> None:
-        """Amend what collection cannot drop by itself, because it counts in the fingerprint."""
+    def sweep(
+        self, bucket: int, regions: Collection[str], neighbours: Collection[Vector] = ()
+    ) -> None:
+        """Amend what collection cannot drop by itself, because it counts in the fingerprint.
+
+        Args:
+            bucket: Its number.
+            regions: See `PartitionState.horizon`.
+            neighbours: What each region that we link with has applied of the logs that it gets.
+        """
         horizon = self._state.horizon(regions)
         self.overlay.forget_waiting(regions, horizon)
         for entity in self._state.buckets[bucket]:
@@ -153,8 +162,8 @@ class Amending:
                     self._delete_expired(entity, horizon)
                 if entity.document is None and entity.is_deleted_before(horizon):
                     self._queue_all(entity.entity_id, clearing_leftovers(entity))
-                if entity.fields.may_have_garbage and (steps := [*self._ended_runs(entity)]):
-                    self._queue_all(entity.entity_id, [Draft(0, steps)])
+                if entity.fields.may_have_garbage:
+                    self._end_runs(entity, neighbours, horizon)
 
     def reinstate(self, entity: Entity, origin: str, amendment: Amendment, undo: Undo) -> None:
         """Save our values from another region's refused change, before that is applied."""
@@ -281,12 +290,23 @@ class Amending:
             return change["change_id"].endswith(LATE)
         return stamp_wall_ms(version.stamp) < stamp_wall_ms(newest.stamp) <= self.converted_ms
 
-    def _ended_runs(self, entity: Entity) -> Iterator[Step]:
-        """Yield the resets that end our runs which other regions have reset wholly."""
+    def _end_runs(self, entity: Entity, neighbours: Collection[Vector], horizon: int) -> None:
+        """End our runs that other regions have reset wholly, once our neighbours have the resets.
+
+        One that got the end first would lose the counter before the write that has replaced it.
+        Beyond the horizon nothing waits, because a neighbour may have lost its route to that log.
+        """
+        is_old = entity.newest is not None and entity.newest.stamp < horizon
         own = ("", self._region)
+        steps = []
         for key, field in entity.fields.items():
-            if isinstance(field, Sum) and own in field.slots and own not in field.live():
-                yield reset(key, field, self._region, field.slots[own][1:3])
+            if not isinstance(field, Sum) or own not in field.slots or own in field.live():
+                continue
+            is_awaited = any(field.has_resets_beyond(vector, self._region) for vector in neighbours)
+            if is_old or not is_awaited:
+                steps.append(reset(key, field, self._region, field.slots[own][1:3]))
+        if steps:
+            self._queue_all(entity.entity_id, [Draft(0, steps)])
 
 
 def _is_hidden_event(entity: Entity, change: StateChange, version: Version) -> bool:

@@ -5,6 +5,7 @@ import copy
 from unittest.mock import patch
 
 from streams import topics
+from streams.state.crdt.partition import BUCKET_COUNT
 from tests.harness.events import batch
 from tests.harness.reviewed_regions import avro_change
 from tests.harness.sequential_writes import Via
@@ -171,6 +172,31 @@ async def lost_origin(seed):
         await _restart(federation, federation.dice.choice("bc"))
 
 
+async def replaced_counter(seed):
+    """`b` replaces a counter of `a`, and `c` hears only `a` for longer than a sweep takes."""
+    async with ServingFederation(MESH, seed) as federation:
+        for region in federation:
+            region.configure(gossip={"enabled": False})
+        async with federation.judged("abc") as load:
+            writer = load.add_writer("a")
+            await writer.produce([{"document": VM}, {"add": {"/n": 30}}])
+            await writer.move("b")
+            federation.cut("b", "c")
+            await writer.produce([{"patch": {"/n": 0}}])
+            await federation.sleep(1)
+            if seed % 2:  # it forgets what `c` has applied
+                federation.cut("a", "c")
+                await _restart(federation, "a")
+            await sweep(federation, "a")
+            federation.heal("a", "c")
+            await federation.sleep(10)
+            federation.heal("b", "c")
+        await federation.sleep(3)
+        await sweep(federation, "a")
+        await sweep(federation, "c")
+        assert ("/n", "sum") not in federation["c"].node.manager.get(0).entity(writer.entity).fields
+
+
 async def residency(seed):
     """`c` may not have patients, also where they share a record with other entities."""
     async with ServingFederation((LINE, MESH)[seed % 2], seed) as federation:
@@ -239,6 +265,15 @@ async def _restart(federation, name):
     await federation.sleep(dice.uniform(0.1, 1))
 
 
+async def sweep(federation, name):
+    """Collect all buckets at once, which takes a node a minute."""
+    await federation.sleep(3)
+    for bucket in range(BUCKET_COUNT):
+        federation[name].node.manager.get(0).collect(bucket)
+    await federation[name].node.manager.get(0).amend()
+    await federation.sleep(1)
+
+
 async def _expire_logs(federation, names):
     """Drop what snapshots cover, once the peers have it too."""
     positions = {name: dict(federation[name].node.manager.get(0).positions) for name in names}
@@ -259,5 +294,6 @@ SCENARIOS = (
     hidden_amendments,
     state_transfer,
     lost_origin,
+    replaced_counter,
     residency,
 )
