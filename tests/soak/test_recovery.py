@@ -1,4 +1,7 @@
-"""A session is back within two seconds of its path, over the emulated WAN, on a quiet machine."""
+"""A link carries data again after its path was cut, over the emulated WAN, on a quiet machine.
+
+`benchmarks.link.recovery` measures how soon. That varies with the kernel's retransmission timeouts.
+"""
 
 from pathlib import Path
 
@@ -12,14 +15,13 @@ pytestmark = [
     pytest.mark.skipif(why_missing() is not None, reason=str(why_missing())),
 ]
 
-BACK_S = 2.0
+WATCHED_S = 4.0
 
 
 @pytest.mark.parametrize("cut_s", [2.8, 4.4, 7.2])  # outlived; between two silences; dialled anew
 def test_a_session_is_back_soon_after_its_path(tmp_path: Path, cut_s: float) -> None:
     make_certificates(tmp_path / "certs")
-    found = measure_once(cut_s, 4.0, tmp_path / "certs")
+    found = measure_once(cut_s, WATCHED_S, tmp_path / "certs")
 
     assert found["back"] is not None, found
     assert found["before_mbit_s"] > 10, found
-    assert found["back"] < BACK_S, found
