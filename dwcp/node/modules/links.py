@@ -427,7 +427,10 @@ class LinksModule(Module):
         self._node.rebalances.happened()
 
     def _neighbour_vectors(self, partition: int) -> list[Vector]:
-        """A member is expected to get every member's log, any other peer only those it names."""
+        """Return each peer's version vector of a partition.
+
+        A peer that replicates its state gets all such regions' logs, so a missing offset is 0.
+        """
         members = self.exchange.view.members
         vectors: list[Vector] = []
         for name in self.exchange.peers.members:

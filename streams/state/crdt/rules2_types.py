@@ -163,7 +163,10 @@ class Sum(Contributions):
                 self.fill((seen.name, resetter), (offset, *seen), write, path)
 
     def has_resets_beyond(self, vector: Mapping[str, int], region: str) -> bool:
-        """Tell whether another region that a vector names has reset a region's run beyond it."""
+        """Tell whether a version vector lacks another region's reset of a region's run.
+
+        Resets by regions that the vector does not list are ignored.
+        """
         run = self.run_of(region)
         return any(
             slot.offset >= vector.get(resetter, math.inf)
