@@ -16,7 +16,7 @@ import pytest
 import yaml
 
 from dwcp.client.http import NodeAccess, get_json
-from schemas.addresses import join_address, url_host
+from schemas.addresses import join_address
 from tests.harness.mirror_run import MirrorRun
 from tests.harness.repository import ROOT
 
@@ -25,19 +25,27 @@ REGION_VALUES = yaml.safe_load((CHART.parent / "region.yaml").read_text())
 TOKENS = {"DWCP_READ_TOKEN": "r" * 32, "DWCP_WRITE_TOKEN": "w" * 32}
 
 
-def helm(*words, values):
+def helm(*words, values, kubernetes="1.31.0"):
     if shutil.which("helm") is None:
         pytest.skip("there is no helm")
-    command = ["helm", *words, CHART, "--namespace=kafka", "--kube-version=1.31.0", "--values=-"]
+    command = ["helm", *words, CHART, "--namespace=kafka", "--values=-"]
+    if "install" not in words:
+        command.append(f"--kube-version={kubernetes}")
     text = json.dumps({"image": "dwcp-node"} | values)
     return subprocess.run(command, input=text, capture_output=True, text=True, check=False)
 
 
-def render(values):
+def render(values, **options):
     """Return the manifests of the release `dr`, by kind and name."""
-    done = helm("template", "dr", values=values)
+    done = helm("template", "dr", values=values, **options)
     assert done.returncode == 0, done.stderr
     return {(m["kind"], m["metadata"]["name"]): m for m in yaml.safe_load_all(done.stdout)}
+
+
+def config_secret(manifests):
+    """Return the name of the chart's own Secret, and the text of its files."""
+    ((name, files),) = ((key[1], m["data"]) for key, m in manifests.items() if key[0] == "Secret")
+    return name, {key: base64.b64decode(data).decode() for key, data in files.items()}
 
 
 class Pod:
@@ -49,17 +57,15 @@ class Pod:
 
     def __init__(self, manifests, index, folder, secrets, address=None):
         self._address = address
-        stateful_set = manifests["StatefulSet", "dr"]["spec"]
-        spec = stateful_set["template"]["spec"]
+        spec = manifests["StatefulSet", "dr"]["spec"]["template"]["spec"]
         (self._container,) = spec["containers"]
         self._name = f"dr-{index}"
         self._folder = folder / self._name
-        self._host = f"@POD@.{stateful_set['serviceName']}.kafka.svc"
         self.ports = {port["name"]: port["containerPort"] for port in self._container["ports"]}
-        files = manifests["Secret", "dr-config"]["data"]
+        name, files = config_secret(manifests)
         self._secrets = secrets | {
             "dwcp-tokens": TOKENS,
-            "dr-config": {k: self._local(base64.b64decode(v).decode()) for k, v in files.items()},
+            name: {key: self._local(text) for key, text in files.items()},
         }
         volumes = {volume["name"]: volume for volume in spec["volumes"]}
         for mount in self._container["volumeMounts"]:
@@ -78,14 +84,14 @@ class Pod:
     def _local(self, text):
         paths = "|".join(mount["mountPath"] for mount in self._container["volumeMounts"])
         text = re.sub(paths, lambda path: f"{self._folder}{path[0]}", text)
-        if self._address:
-            return text.replace(self._host, url_host(self._address))
-        return re.sub(rf"(?<=')\*(?='|:\d)|{self._host}", "127.0.0.1", text)
+        return text if self._address else re.sub(r"(?<=')\*(?='|:\d)", "127.0.0.1", text)
 
     def _value(self, variable):
         match variable:
             case {"valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}:
                 return self._name
+            case {"valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}:
+                return self._address or "127.0.0.1"
             case {"valueFrom": {"secretKeyRef": {"name": name, "key": key}}}:
                 return self._secrets[name][key]
         return self._local(variable["value"])

@@ -1,7 +1,7 @@
 """What the Helm chart renders, and which values it refuses."""
 
-import base64
 import os
+import re
 import subprocess
 
 import kubernetes_validate
@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from dwcp.config.region import parse_config
-from tests.harness.chart import REGION_VALUES, helm, render
+from tests.harness.chart import REGION_VALUES, config_secret, helm, render
 from tests.harness.repository import ROOT
 
 FILE = "clusters = A, B\r\nA->B.topics = {{ x }}\\.é.*\nA.ssl.key.password = hunter2\n"
@@ -27,6 +27,10 @@ EVERYTHING = MIRROR | {
     "alerts": {"enabled": True, "labels": {"a": "1"}},
     "imagePullSecrets": [{"name": "registry"}],
     "serviceAccountName": "msk",
+    "priorityClassName": "high",
+    "commonLabels": {"team": "platform"},
+    "podLabels": {"version": 2},
+    "topologySpreadConstraints": [{"topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"}],
     "podAnnotations": {"a": "1"},
     "nodeSelector": {"a": "1"},
     "tolerations": [{"operator": "Exists"}],
@@ -39,7 +43,32 @@ def pod_of(manifests):
 
 
 def file_of(manifests, name):
-    return base64.b64decode(manifests["Secret", "dr-config"]["data"][name]).decode()
+    return config_secret(manifests)[1][name]
+
+
+def started_config(values, folder, *, version="0.8.0", address="10.1.2.3", link_files=("ca.pem",)):
+    """Run the script of pod 1 up to the start of the node, and return the node's settings."""
+    manifests = render(values)
+    (container,) = pod_of(manifests)["spec"]["containers"]
+    files = {
+        "etc/dwcp/config/node.yaml": file_of(manifests, "node.yaml").replace("/etc/", "etc/"),
+        "dwcp": f"#!/bin/sh\necho dwcp, version {version}\n",
+        "python": "#!/bin/sh\necho >> waits\n",
+        **{f"etc/dwcp/secrets/dwcp-link/{name}": "" for name in link_files},
+    }
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+        (folder / name).chmod(0o700)
+    shell, flags, script, name = container["command"]
+    script = script.replace("/etc/", "etc/").replace("/data/", "")
+    environment = {"PATH": f"{folder}:{os.defpath}", "POD": "dr-1", "POD_ADDRESS": address}
+    subprocess.run([shell, flags, script, name], cwd=folder, env=environment, check=True)
+    return yaml.safe_load((folder / "node.yaml").read_text())
+
+
+def with_config(**sections):
+    return REGION_VALUES | {"config": REGION_VALUES["config"] | sections}
 
 
 @pytest.mark.parametrize("values", [MIRROR, REGION_VALUES, EVERYTHING])
@@ -47,7 +76,9 @@ def test_the_manifests_are_valid_and_select_the_pods(values):
     linted = helm("lint", "--strict", values=values)
     assert linted.returncode == 0, linted.stdout
     manifests = render(values)
-    labels = pod_of(manifests)["metadata"]["labels"]
+    # A released StatefulSet has this selector, which no upgrade may change.
+    labels = {"app.kubernetes.io/name": "dwcp", "app.kubernetes.io/instance": "dr"}
+    assert labels.items() <= pod_of(manifests)["metadata"]["labels"].items()
 
     for (_, name), manifest in manifests.items():
         if not manifest["apiVersion"].startswith("monitoring.coreos.com"):
@@ -68,18 +99,76 @@ def test_the_example_has_one_link_address_for_all_pods():
     assert link_services(podServices=False) == {"dr-link"}
 
 
-def test_the_example_makes_a_configuration():
-    text = file_of(render(REGION_VALUES), "node.yaml").replace("@POD@", "dr-1")
-    config = parse_config(yaml.safe_load(text))
+@pytest.mark.parametrize(("address", "host"), [("10.1.2.3", "10.1.2.3"), ("fd00::3", "[fd00::3]")])
+def test_a_pod_advertises_its_address(tmp_path, address, host):
+    config = parse_config(started_config(REGION_VALUES, tmp_path, address=address))
 
     assert (config.region, config.node_name) == ("eu-west", "dr-1")
-    assert config.web_url.endswith("//dr-1.dr-nodes.kafka.svc:6066")
+    assert config.web_url == f"http://{host}:6066"
+    assert not (tmp_path / "waits").exists()
 
 
-def test_pods_listen_on_both_families_unless_the_values_say_otherwise():
+def test_with_tls_a_pod_advertises_its_name_and_only_its_first_start_waits(tmp_path):
+    values = with_config(web={"tls": {"cert": "web.pem", "key": "web.key"}})
+
+    for _ in range(2):
+        config = started_config(values, tmp_path)
+
+    assert config["web"]["advertise"] == "https://dr-1.dr-nodes.kafka.svc:6066"
+    assert (tmp_path / "waits").read_text() == "\n"
+
+
+@pytest.mark.parametrize("names", [["ca.pem"], ["ca.crt"], ["ca.pem", "ca.crt"]])
+def test_links_take_cert_managers_file_too(tmp_path, names):
+    config = started_config(REGION_VALUES, tmp_path, link_files=names)
+
+    assert config["link"]["tls"]["ca"].endswith(f"/dwcp-link/{names[0]}")
+
+
+def test_labels_priority_and_spreading_reach_the_pods():
+    manifests = render(EVERYTHING)
+    pod = pod_of(manifests)
+    selector = manifests["StatefulSet", "dr"]["spec"]["selector"]
+
+    assert {manifest["metadata"]["labels"]["team"] for manifest in manifests.values()} == {
+        "platform"
+    }
+    assert pod["metadata"]["labels"].items() >= {"team": "platform", "version": "2"}.items()
+    assert pod["spec"]["priorityClassName"] == "high"
+    (given,) = EVERYTHING["topologySpreadConstraints"]
+    assert pod["spec"]["topologySpreadConstraints"] == [
+        given | {"maxSkew": 1, "labelSelector": selector}
+    ]
+
+
+@pytest.mark.parametrize(
+    ("kubernetes", "policy"), [("1.25.9", None), ("1.27.3-eks-1", "AlwaysAllow")]
+)
+def test_a_broken_pod_may_be_evicted_where_kubernetes_knows_that(kubernetes, policy):
+    budget = render(MIRROR, kubernetes=kubernetes)["PodDisruptionBudget", "dr"]
+
+    assert budget["spec"].get("unhealthyPodEvictionPolicy") == policy
+
+
+@pytest.mark.parametrize(
+    ("sections", "features"),
+    [
+        ({"consensus": {"local": None}, "move": None}, []),
+        ({"consensus": {"local": {"listen": "127.0.0.1:7500"}}}, ["consensus.local"]),
+        ({"move": {"folder": "/data/images"}}, ["move.folder"]),
+    ],
+)
+def test_features_that_need_a_disk_get_a_warning(sections, features):
+    done = helm("install", "dr", "--dry-run=client", values=with_config(**sections))
+
+    assert done.returncode == 0, done.stderr
+    assert re.findall(r"Warning: `(.+?)`", done.stdout) == features
+
+
+def test_pods_listen_on_both_families_unless_the_values_say_otherwise(tmp_path):
     def addresses(**sections):
-        manifests = render(REGION_VALUES | {"config": REGION_VALUES["config"] | sections})
-        config = parse_config(yaml.safe_load(file_of(manifests, "node.yaml").replace("@POD@", "a")))
+        manifests = render(with_config(**sections))
+        config = parse_config(started_config(with_config(**sections), tmp_path))
         (container,) = pod_of(manifests)["spec"]["containers"]
         assert {"name": "link", "containerPort": 7400} in container["ports"]
         (url,) = (entry["value"] for entry in container["env"] if entry["name"] == "DWCP_URL")
@@ -94,18 +183,8 @@ def test_pods_listen_on_both_families_unless_the_values_say_otherwise():
     ("version", "host"), [("0.5.0", IPV4), ("0.6.0", IPV4), ("0.7.0", "*"), ("0.10.0", "*")]
 )
 def test_an_earlier_image_gets_an_address_that_it_knows(tmp_path, version, host):
-    manifests = render(REGION_VALUES)
-    (container,) = pod_of(manifests)["spec"]["containers"]
-    (tmp_path / "given.yaml").write_text(file_of(manifests, "node.yaml"))
-    (tmp_path / "dwcp").write_text(f"#!/bin/sh\necho dwcp, version {version}\n")
-    (tmp_path / "dwcp").chmod(0o700)
-    shell, flags, script, name = container["command"]
-    script = script.replace("/etc/dwcp/config/node.yaml", "given.yaml").replace("/data/", "")
+    config = started_config(REGION_VALUES, tmp_path, version=version)
 
-    environment = {"PATH": f"{tmp_path}:{os.defpath}", "POD": "dr-0"}
-    subprocess.run([shell, flags, script, name], cwd=tmp_path, env=environment, check=True)
-
-    config = yaml.safe_load((tmp_path / "node.yaml").read_text())
     assert (config["web"]["bind"], config["link"]["listen"]) == (host, f"{host}:7400")
 
 
@@ -119,13 +198,22 @@ def test_services_take_the_clusters_family_unless_links_are_to_have_both(link):
             assert manifest["spec"].get("ipFamilyPolicy") == expected
 
 
-def test_the_file_arrives_unchanged_in_a_secret_and_a_change_restarts_the_pods():
-    manifests = render(MIRROR)
-    changed = render({"mirrorMaker": {"file": FILE + "groups = g", "target": "B"}})
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"mirrorMaker": {"file": FILE + "groups = g", "target": "B"}},
+        {"config": {"kafka": {"client": {"password": "hunter2"}}}},
+    ],
+)
+def test_changed_files_get_a_new_secret_which_only_new_pods_mount(change):
+    before, after = render(MIRROR), render(MIRROR | change)
+    (old_name, _), (new_name, _) = config_secret(before), config_secret(after)
 
-    assert file_of(manifests, "mirrormaker") == FILE
-    assert "hunter2" not in str(manifests)
-    assert pod_of(changed) != pod_of(manifests)
+    assert file_of(before, "mirrormaker") == FILE
+    assert "hunter2" not in str([before, after])
+    assert old_name != new_name
+    assert new_name in str(pod_of(after))
+    assert pod_of(render(MIRROR | {"replicas": 3})) == pod_of(before)
 
 
 def test_prometheus_gets_all_alerts_and_the_job_that_they_select():
@@ -151,6 +239,8 @@ def test_prometheus_gets_all_alerts_and_the_job_that_they_select():
         (MIRROR | {"config": {"node": "same"}}, "in every pod"),
         (MIRROR | {"alerts": {"enable": True}}, "not allowed"),
         (REGION_VALUES | {"link": {}}, "link.secret"),
+        (MIRROR | {"podLabels": {"app.kubernetes.io/name": "x"}}, "selects its pods by that label"),
+        (MIRROR | {"commonLabels": {"version": 1.1}}, "commonLabels/version"),
     ],
 )
 def test_values_that_cannot_work_are_refused(values, message):

@@ -29,7 +29,7 @@ env: []
 envFrom: []
 
 link:
-  # An existing Secret with ca.pem, tls.crt and tls.key from `dwcp certs`.
+  # An existing Secret with tls.crt, tls.key, and ca.pem or cert-manager's ca.crt.
   # With it, the chart makes the Services below, on port 7400.
   secret: ""
   # One for all pods. Other regions list its address under `peers`, however many pods there are.
@@ -70,7 +70,16 @@ podSecurityContext:
 
 # An existing one, for example with an IAM role for MSK.
 serviceAccountName: ""
+priorityClassName: ""
+# For everything that the chart makes, and for its pods only.
+commonLabels: {}
+podLabels: {}
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []
 affinity: {}
+# Empty: over machines. Unless an entry says otherwise, it selects this release's pods, with
+# `maxSkew: 1` and `whenUnsatisfiable: ScheduleAnyway`. All machines need each entry's label.
+#   - topologyKey: topology.kubernetes.io/zone
+#   - topologyKey: kubernetes.io/hostname
+topologySpreadConstraints: []

@@ -43,15 +43,20 @@ class Engine(NamedTuple):
     address: str
     namespace: Path | None = None
 
-    @contextlib.contextmanager
-    def network(self) -> Iterator[None]:
+    def network(self) -> contextlib.AbstractContextManager[None]:
         """Let this thread, and the threads and processes that it starts, reach published ports."""
-        with contextlib.ExitStack() as stack:
-            if self.namespace:
-                ours = stack.enter_context(Path("/proc/thread-self/ns/net").open("rb"))
-                stack.callback(_enter_namespace, ours)
-                _enter_namespace(stack.enter_context(self.namespace.open("rb")))
+        return inside_network(self.namespace) if self.namespace else contextlib.nullcontext()
+
+
+@contextlib.contextmanager
+def inside_network(namespace: Path) -> Iterator[None]:
+    """Put this thread, and the threads and processes that it starts, into a network namespace."""
+    with Path("/proc/thread-self/ns/net").open("rb") as ours, namespace.open("rb") as theirs:
+        _enter_namespace(theirs)
+        try:
             yield
+        finally:
+            _enter_namespace(ours)
 
 
 def _enter_namespace(file) -> None:

@@ -24,6 +24,7 @@ from tests.harness.repository import ROOT
 
 KAFKA_IMAGE: Final = "dwcp-kafka"
 NODE_IMAGE: Final = "dwcp-node"
+SANDBOX_IMAGE: Final = "dwcp-sandbox"
 BASE_IMAGE: Final = "dwcp-python-base"
 DOCKER: Final = ROOT / "docker"
 _PYTHON_PACKAGES: Final = ("python3", "python3-venv", "libpython3-dev", "ca-certificates")
@@ -68,13 +69,24 @@ def build_kafka(address: str) -> str:
     return KAFKA_IMAGE
 
 
-def build_node(address: str, *, is_offline: bool = False) -> str:
+def build_node(
+    address: str, *, is_offline: bool = False, source: Path = ROOT, name: str = NODE_IMAGE
+) -> str:
     """Build a node's image and return its name; `is_offline` if the engine has no network."""
     base = _debootstrapped(address, is_offline=True) if is_offline else _python_base(address)
     # An engine without iptables gives containers no route to the package indexes.
-    options = ["--network=host", f"--build-arg=BASE={base}", f"--tag={NODE_IMAGE}"]
-    docker(address, "build", *options, str(ROOT))
-    return NODE_IMAGE
+    options = ["--network=host", f"--build-arg=BASE={base}", f"--tag={name}"]
+    docker(address, "build", *options, str(source))
+    return name
+
+
+def build_sandbox(address: str) -> str:
+    """Build the image whose process holds a pod's namespaces, from a node's; return its name."""
+    with tempfile.TemporaryDirectory(prefix="dwcp-sandbox-") as context:
+        text = f'FROM {NODE_IMAGE}\nENTRYPOINT ["sleep", "infinity"]\n'
+        Path(context, "Dockerfile").write_text(text)
+        docker(address, "build", "--tag", SANDBOX_IMAGE, context)
+    return SANDBOX_IMAGE
 
 
 def write_root(archive: Path) -> None:

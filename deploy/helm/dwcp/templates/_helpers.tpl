@@ -1,6 +1,14 @@
-{{- define "dwcp.labels" -}}
+{{/* Kubernetes refuses to change the selector of a StatefulSet. */}}
+{{- define "dwcp.selector" -}}
 app.kubernetes.io/name: dwcp
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "dwcp.labels" -}}
+{{ include "dwcp.selector" . }}
+{{- range $name, $value := .Values.commonLabels }}
+{{ quote $name }}: {{ quote $value }}
+{{- end }}
 {{- end }}
 
 {{- define "dwcp.webPort" -}}
@@ -20,13 +28,22 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{ dig "link" "listen" "*:7400" .Values.config }}
 {{- end }}
 
+{{/* A DNS cache keeps the address of a replaced pod, so only a certificate makes pods use names. */}}
+{{- define "dwcp.advertisedHost" -}}
+{{- if eq (include "dwcp.webScheme" .) "https" -}}
+@POD@.{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc
+{{- else -}}
+@POD_ADDRESS@
+{{- end }}
+{{- end }}
+
 {{- define "dwcp.defaultConfig" -}}
 node: "@POD@"
 data_dir: /data
 web:
   bind: "*"
   port: {{ include "dwcp.webPort" . }}
-  advertise: {{ include "dwcp.webScheme" . }}://@POD@.{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc:{{ include "dwcp.webPort" . }}
+  advertise: {{ include "dwcp.webScheme" . }}://{{ include "dwcp.advertisedHost" . }}:{{ include "dwcp.webPort" . }}
   read_token: {env: DWCP_READ_TOKEN}
   write_token: {env: DWCP_WRITE_TOKEN}
 {{- with .Values.link.secret }}
@@ -37,6 +54,46 @@ link:
     cert: /etc/dwcp/secrets/{{ . }}/tls.crt
     key: /etc/dwcp/secrets/{{ . }}/tls.key
 {{- end }}
+{{- end }}
+
+{{- define "dwcp.config" -}}
+{{ mergeOverwrite (include "dwcp.defaultConfig" . | fromYaml) .Values.config | toYaml }}
+{{- end }}
+
+{{/* Changed files get a new Secret, so a container that restarts in an old pod reads the old ones. */}}
+{{- define "dwcp.configSecret" -}}
+{{- $digest := list (include "dwcp.config" .) .Values.mirrorMaker.file | toJson | sha256sum -}}
+{{ .Release.Name }}-config-{{ trunc 10 $digest }}
+{{- end }}
+
+{{/* What only the pod knows goes into its settings here. */}}
+{{- define "dwcp.startScript" -}}
+{{- $advertised := (include "dwcp.config" . | fromYaml).web.advertise | toString -}}
+{{- if not (contains "@POD_ADDRESS@" $advertised) -}}
+# While other pods serve, a new one takes no partition until their DNS caches know its address.
+if [ ! -e /data/node.yaml ]; then
+  trap exit TERM
+  python -c '
+import socket, time
+socket.create_connection(("{{ .Release.Name }}.{{ .Release.Namespace }}.svc", {{ include "dwcp.webPort" . }}), 2).close()
+time.sleep(30)' 2>/dev/null &
+  wait
+fi
+{{ end -}}
+case $POD_ADDRESS in *:*) POD_ADDRESS="[$POD_ADDRESS]"; esac
+sed "s/@POD@/$POD/g; s/@POD_ADDRESS@/$POD_ADDRESS/g" /etc/dwcp/config/node.yaml > /data/node.yaml
+{{- with .Values.link.secret }}
+# cert-manager has another name for the authority's file.
+certs=/etc/dwcp/secrets/{{ . }}
+if [ ! -e $certs/ca.pem ] && [ -e $certs/ca.crt ]; then
+  sed -i "s|$certs/ca.pem|$certs/ca.crt|" /data/node.yaml
+fi
+{{- end }}
+# Images before 0.7.0 do not know the host `*`.
+case $(dwcp --version) in *" 0."[1-6].*)
+  sed -Ei "s/^(  (bind|listen): ')[*]/\10.0.0.0/" /data/node.yaml
+esac
+exec dwcp "$@"
 {{- end }}
 
 {{/* Values with which pods would crash, or run without doing their job. */}}
@@ -57,5 +114,12 @@ link:
 {{- end }}
 {{- if and $config.node (not (contains "@POD@" $config.node)) }}
   {{- fail (printf "config.node is %q in every pod: leave it out, or put @POD@ in it" $config.node) }}
+{{- end }}
+{{- range $field := list "commonLabels" "podLabels" }}
+  {{- range $name, $value := get $.Values $field | default dict }}
+    {{- if hasKey (include "dwcp.selector" $ | fromYaml) $name }}
+      {{- fail (printf "%s has %s: %v, but the chart selects its pods by that label: leave it out" $field $name $value) }}
+    {{- end }}
+  {{- end }}
 {{- end }}
 {{- end }}

@@ -1,13 +1,13 @@
-{{- include "dwcp.checkValues" . }}
-{{- $config := mergeOverwrite (include "dwcp.defaultConfig" . | fromYaml) .Values.config -}}
-# A Secret, because MirrorMaker's file may hold passwords.
+{{- include "dwcp.checkValues" . -}}
+# A Secret, because both files may hold passwords.
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ .Release.Name }}-config
+  name: {{ include "dwcp.configSecret" . }}
   labels: {{- include "dwcp.labels" . | nindent 4 }}
+immutable: true
 data:
-  node.yaml: {{ toYaml $config | b64enc }}
+  node.yaml: {{ include "dwcp.config" . | b64enc }}
   {{- with .Values.mirrorMaker.file }}
   mirrormaker: {{ b64enc . }}
   {{- end }}

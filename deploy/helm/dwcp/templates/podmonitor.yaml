@@ -7,7 +7,7 @@ metadata:
 spec:
   jobLabel: app.kubernetes.io/name # DwcpNodeDown selects job="dwcp"
   selector:
-    matchLabels: {{- include "dwcp.labels" . | nindent 6 }}
+    matchLabels: {{- include "dwcp.selector" . | nindent 6 }}
   podMetricsEndpoints:
     - port: http
       path: /metrics

@@ -5,10 +5,10 @@ metadata:
   name: {{ .Release.Name }}
   labels: {{- include "dwcp.labels" . | nindent 4 }}
 spec:
-  selector: {{- include "dwcp.labels" . | nindent 4 }}
+  selector: {{- include "dwcp.selector" . | nindent 4 }}
   ports: [{name: http, port: {{ include "dwcp.webPort" . }}}]
 ---
-# The names by which the pods reach each other.
+# The pods' names, by which they reach each other under `web.tls`.
 apiVersion: v1
 kind: Service
 metadata:
@@ -17,7 +17,7 @@ metadata:
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {{- include "dwcp.labels" . | nindent 4 }}
+  selector: {{- include "dwcp.selector" . | nindent 4 }}
   ports: [{name: http, port: {{ include "dwcp.webPort" . }}}]
 {{- if and .Values.link.secret .Values.link.regionService }}
 ---
@@ -35,7 +35,7 @@ spec:
   {{- end }}
   # A pod needs its links before it is ready.
   publishNotReadyAddresses: true
-  selector: {{- include "dwcp.labels" . | nindent 4 }}
+  selector: {{- include "dwcp.selector" . | nindent 4 }}
   ports: [{name: link, port: 7400, targetPort: link}]
 {{- end }}
 {{- if and .Values.link.secret (dig "podServices" true .Values.link) }}

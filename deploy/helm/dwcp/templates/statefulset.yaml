@@ -11,30 +11,35 @@ spec:
   podManagementPolicy: Parallel
   minReadySeconds: 30 # a pod can turn unready, or exit, when it takes up its work
   selector:
-    matchLabels: {{- include "dwcp.labels" . | nindent 6 }}
+    matchLabels: {{- include "dwcp.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "dwcp.labels" . | nindent 8 }}
-      annotations:
-        # The files are read only at the start, so a change must restart the pods.
-        checksum/config: {{ include (print .Template.BasePath "/config.yaml") . | sha256sum }}
-        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+      labels:
+        {{- range $name, $value := mergeOverwrite (include "dwcp.labels" . | fromYaml) (.Values.podLabels | default dict) }}
+        {{ quote $name }}: {{ quote $value }}
+        {{- end }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
-      {{- range $key := list "serviceAccountName" "imagePullSecrets" "nodeSelector" "tolerations" "affinity" }}
+      {{- range $key := list "serviceAccountName" "priorityClassName" "imagePullSecrets" "nodeSelector" "tolerations" "affinity" }}
       {{- with get $.Values $key }}
       {{ $key }}: {{ toJson . }}
       {{- end }}
       {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false # a Service's variables, such as WEB_PORT, would be read as settings
-      terminationGracePeriodSeconds: 60 # to hand the partitions over
+      terminationGracePeriodSeconds: 65 # the pause of preStop, and a minute to hand the partitions over
       securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
+      {{- $overMachines := dict "topologyKey" "kubernetes.io/hostname" }}
+      {{- $usual := dict "maxSkew" 1 "whenUnsatisfiable" "ScheduleAnyway" }}
+      {{- $_ := set $usual "labelSelector" (dict "matchLabels" (include "dwcp.selector" . | fromYaml)) }}
       topologySpreadConstraints:
-        - topologyKey: kubernetes.io/hostname
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {{- include "dwcp.labels" . | nindent 14 }}
+        {{- range .Values.topologySpreadConstraints | default (list $overMachines) }}
+        {{- $constraint := deepCopy $usual }}
+        {{- range $key, $value := . }}{{ $_ := set $constraint $key $value }}{{ end }}
+        - {{ toJson $constraint }}
+        {{- end }}
       containers:
         - name: dwcp
           image: {{ required "image: build it with `docker build`, push it, and give its name" .Values.image | quote }}
@@ -42,13 +47,7 @@ spec:
           command:
             - /bin/sh
             - -ec
-            - |
-              sed "s/@POD@/$POD/g" /etc/dwcp/config/node.yaml > /data/node.yaml
-              # Images before 0.7.0 do not know the host `*`.
-              case $(dwcp --version) in *" 0."[1-6].*)
-                sed -Ei "s/^(  (bind|listen): ')[*]/\10.0.0.0/" /data/node.yaml
-              esac
-              exec dwcp "$@"
+            - | {{- include "dwcp.startScript" . | nindent 14 }}
             - dwcp
           args:
             {{- if .Values.mirrorMaker.file }}
@@ -65,6 +64,8 @@ spec:
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_ADDRESS
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
             # For commands under `kubectl exec`: the node, and where `mirror run` notes its aliases.
             - name: DWCP_URL
               value: {{ include "dwcp.webScheme" . }}://{{ include "dwcp.loopback" . }}:{{ include "dwcp.webPort" . }}
@@ -97,6 +98,9 @@ spec:
           readinessProbe:
             httpGet: {path: "/ready?sources=true", port: http, scheme: {{ include "dwcp.webScheme" . | upper }}}
             timeoutSeconds: 5
+          # The Service goes on sending connections for a moment. `sleep` needs Kubernetes 1.30.
+          lifecycle:
+            preStop: {exec: {command: [python, -c, "import time; time.sleep(5)"]}}
           terminationMessagePolicy: FallbackToLogsOnError
           resources: {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
@@ -111,7 +115,7 @@ spec:
             - {name: secret-{{ $index }}, mountPath: /etc/dwcp/secrets/{{ $name }}, readOnly: true}
             {{- end }}
       volumes:
-        - {name: config, secret: {secretName: {{ .Release.Name }}-config, defaultMode: 0440}}
+        - {name: config, secret: {secretName: {{ include "dwcp.configSecret" . }}, defaultMode: 0440}}
         - {name: data, emptyDir: {}}
         - {name: tmp, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
         {{- range $index, $name := $secrets }}
