@@ -138,5 +138,5 @@ class _Load:
         async with self._connect(self._url) as writer, self._connect(url) as reader:
             for entity, document in expected.items():
                 if url != self._url:
-                    await writer.sync(entity, wait_s=60)
+                    await writer.sync(entity, wait_s=45)
                 assert (await reader.get(entity)).document == document, (url, entity)

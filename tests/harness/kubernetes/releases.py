@@ -106,7 +106,8 @@ class HelmRelease:
         return self.exec("dwcp-0", *words).returncode == 0
 
     def status(self, pod: str) -> dict:
-        return json.loads(self.kubectl("exec", pod, "--", "dwcp", "status", "--json"))
+        answer = self.kubectl("exec", pod, "--", "dwcp", "status", "--json")
+        return json.loads(answer)["nodes"][0]
 
     def wait_until_healthy(self) -> None:
         """Wait until no pod reports any problem, not even a warning."""
