@@ -152,7 +152,7 @@ class Mirror:
         self.stray_groups = StrayGroups(self.clusters, self.homes, translator)
         self.journal = Journal(view, self.inspector)
         self.departures = Departures(region, view, self.rules, self.stored_homes)
-        self.failback = Failback(log_, self.reverser, self.rule_store)
+        self.failback = Failback(log_, self.reverser, self.rule_store, settings.mirrormaker)
         change_log = ChangeLog(log_, region, settings.node)
         self.restorer = Restorer(log_, self.marks.saved_settings, change_log)
         self.reconciler = Reconciler(

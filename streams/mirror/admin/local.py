@@ -4,10 +4,11 @@ from collections.abc import Collection, Sequence
 
 from connectors.log import Log, TopicInfo
 from streams.mirror.answers.cutover import LocalGroup, LocalNames, LocalTopic, UncopiedTopics
-from streams.mirror.cutover.failback import MIRRORMAKER_SUFFIXES, TOPICS_AT_ONCE
+from streams.mirror.cutover.failback import TOPICS_AT_ONCE
 from streams.mirror.groups.internal_topics import InternalTopics
 from streams.mirror.groups.rounds import for_each
 from streams.mirror.mirror import Mirror
+from streams.mirror.protocol.mirrormaker_records import MirrorMakerTopics, is_mirrormakers
 from streams.mirror.rules.naming import RESERVED, is_control_copy
 from streams.mirror.topics.uncopied import Subject, UncopiedRecords
 
@@ -19,7 +20,8 @@ async def local_names(mirror: Mirror, source: str, before_ms: int | None) -> Loc
     """
     await mirror.stored_homes.read()  # and all other settings
     region = mirror.settings.region
-    names = sorted(filter(_is_users, await mirror.log.list_topics()))
+    flows = mirror.settings.mirrormaker.values()
+    names = sorted(name for name in await mirror.log.list_topics() if _is_users(name, flows))
     consumers = await mirror.clusters.consumers(region, names)
     internal = InternalTopics(names)
     topics = []
@@ -77,6 +79,6 @@ async def _with_records_before(log_: Log, names: Sequence[str], before_ms: int) 
     return older
 
 
-def _is_users(topic: str) -> bool:
+def _is_users(topic: str, flows: Collection[MirrorMakerTopics]) -> bool:
     is_dwcps = topic.startswith(RESERVED) or is_control_copy(topic) or ".dwcp." in topic
-    return not (is_dwcps or topic.endswith(MIRRORMAKER_SUFFIXES))
+    return not (is_dwcps or is_mirrormakers(topic, flows))

@@ -23,6 +23,7 @@ from streams.mirror.model.retention import policies, replay_overrides
 from streams.mirror.model.seams import Reversal, ReversedPartition, StrayWrites
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.positions.records import begun_reversal, due_reversal
+from streams.mirror.protocol.mirrormaker_records import MirrorMakerTopics, is_mirrormakers
 from streams.mirror.rules.rule import BATCH_BYTES_MAX, SAFEGUARDS
 from streams.mirror.rules.rules import match_rules
 from streams.mirror.rules.store import RuleStore
@@ -33,7 +34,6 @@ from streams.mirror.translation.translator import described
 QUIET_S: Final = 2.0  # for which the source must not have grown
 PAGED_S: Final = 10.0  # for which the pages of a topic share one plan
 TOPICS_AT_ONCE: Final = 8
-MIRRORMAKER_SUFFIXES: Final = ("heartbeats", ".internal")  # end the names of its own topics
 
 Rows = Callable[[], Awaitable[list[TopicRow]]]
 """Returns the rows of all nodes."""
@@ -58,7 +58,14 @@ class Returning(NamedTuple):
 class Failback:
     """In the region that was lost. Its coroutines raise LogError."""
 
-    def __init__(self, log_: Log, reverser: Reverser, store: RuleStore) -> None:
+    def __init__(
+        self,
+        log_: Log,
+        reverser: Reverser,
+        store: RuleStore,
+        flows: Mapping[str, MirrorMakerTopics],
+    ) -> None:
+        self._flows = flows.values()
         self._log = log_
         self._reverser = reverser
         self._inspector = reverser.inspector
@@ -177,7 +184,8 @@ class Failback:
         self._paged = None
         if is_first:
             plan.problems += await self._still_written(plan)
-            plan.notes += _other_topics(plan, returning, {*await self._log.list_topics()})
+            local = {*await self._log.list_topics()}
+            plan.notes += _other_topics(plan, returning, local, self._flows)
         if is_first or plan.step is Step.RECONCILE:
             await self._add_commits(plan)
         return reversals
@@ -369,7 +377,9 @@ def _reconciled(partition: ReversedPartition, *, is_unequal: bool) -> ReversedPa
     )
 
 
-def _other_topics(plan: Plan, returning: Returning, local: Collection[str]) -> Iterator[str]:
+def _other_topics(
+    plan: Plan, returning: Returning, local: Collection[str], flows: Collection[MirrorMakerTopics]
+) -> Iterator[str]:
     """Name the topics of the command's argument that do not come back."""
     source, region = plan.source, plan.target
     for name in returning.deleted:
@@ -379,7 +389,7 @@ def _other_topics(plan: Plan, returning: Returning, local: Collection[str]) -> I
                 f"after `dwcp mirror remove {name} --from {region} --to {source}`"
             )
     for name in returning.others:
-        if name in plan.topics or name.endswith(MIRRORMAKER_SUFFIXES):
+        if name in plan.topics or is_mirrormakers(name, flows):
             continue
         if name in local:
             yield f"{name} is in both regions, but was not mirrored to {source}: it stays as it is"

@@ -13,6 +13,7 @@ withdrawn by one that points to the start of the partition.
 """
 
 import struct
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from connectors.log import LogRecord, NewRecord
@@ -58,6 +59,17 @@ class MirrorMakerTopics(NamedTuple):
     def names(self) -> list[str]:
         """All topics that are written."""
         return [*self.heartbeat_keys, *([self.checkpoint_topic] if self.checkpoints else [])]
+
+
+def is_mirrormakers(topic: str, flows: Iterable[MirrorMakerTopics]) -> bool:
+    """Tell whether MirrorMaker 2 gives a topic this name, with a dot or a flow's separator."""
+    for separator in {".", *(flow.separator for flow in flows)}:
+        is_heartbeats = (separator + topic).endswith(separator + HEARTBEATS)
+        is_checkpoints = topic.endswith(f"{separator}checkpoints{separator}internal")
+        is_bookkeeping = topic.startswith("mm2-") and topic.endswith(f"{separator}internal")
+        if is_heartbeats or is_checkpoints or is_bookkeeping:
+            return True
+    return False
 
 
 class CheckpointKey(NamedTuple):

@@ -263,6 +263,29 @@ async def test_a_topic_of_the_outage_comes_home_with_its_group(is_direct):
 
 
 @LONG
+@BOTH
+async def test_a_new_topic_may_end_like_those_of_mirrormaker(is_direct):
+    async with application(is_direct=is_direct) as loss:
+        a, b = loss.a, loss.b
+        await loss.protect()
+        await loss.fail_over()
+        mirrormakers = ("app-c.heartbeats", "app-c.checkpoints.internal")
+        loss.create(b, "app-heartbeats", "new", watchers=0)
+        for name in ("app-billing.internal", *mirrormakers):
+            loss.create(b, name, "new")
+        for name in ("vm-heartbeats", "billing.internal"):
+            loss.create(b, name, "private", billing=0)
+        await loss.revive()
+
+        output = await loss.run(loss.failback)
+        assert "stay in b: app-billing.internal, billing.internal, vm-heartbeats.\n" in output
+        for line in advised(output):
+            await loss.run(line)
+        assert loss.unread(a, "app-heartbeats") == loss.unread(a, "app-billing.internal") == "new"
+        assert "app-c." not in output.partition("Failed back")[2]
+
+
+@LONG
 @pytest.mark.parametrize("count", range(1, 26))
 async def test_a_failback_with_a_new_topic_is_killed_at_each_step(count):
     async with application() as loss:
