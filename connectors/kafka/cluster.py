@@ -36,6 +36,7 @@ class PartitionMetadata(NamedTuple):
     leader_epoch: int
     replica_count: int
     in_sync: Sequence[int]
+    replicas: Sequence[int] = ()
 
     @property
     def in_sync_count(self) -> int:
@@ -88,6 +89,7 @@ class Cluster:
     def __init__(self, settings: Mapping[str, Any]) -> None:
         self.timeout_s: float = settings["request_timeout_ms"] / 1_000
         self.brokers: dict[int, Address] = {}
+        self.racks: dict[int, str | None] = {}  # of the brokers that the last refresh listed
         self.topics: dict[str, TopicMetadata] = {}
         self.old_format_topics: set[str] = set()
         self.refresh = Coalescer(self._load_metadata)
@@ -278,9 +280,12 @@ class Cluster:
         loaded = {}
         response = await self._ask_metadata(topics)
         self._leaders.clear()
+        self.racks = {node_id: rack for node_id, _, _, rack, *_ in response.brokers}
         for code, name, topic_id, _, rows, *_ in response.topics:
             partitions = {
-                partition: PartitionMetadata(self.brokers.get(leader), epoch, len(replicas), isr)
+                partition: PartitionMetadata(
+                    self.brokers.get(leader), epoch, len(replicas), isr, replicas
+                )
                 for _, partition, leader, epoch, replicas, isr, *_ in rows
             }
             loaded[name] = self.topics[name] = TopicMetadata(code, topic_id.hex, partitions)

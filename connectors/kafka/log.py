@@ -41,6 +41,7 @@ from connectors.kafka.admin.acls import (
 )
 from connectors.kafka.admin.groups import KafkaGroups
 from connectors.kafka.admin.quotas import quotas, set_quota
+from connectors.kafka.admin.reassignment import ReplicaLayout
 from connectors.kafka.admin.records import delete_records
 from connectors.kafka.admin.topic_settings import (
     alter_settings,
@@ -512,6 +513,11 @@ class KafkaLog:
         """Return how many copies new topics should have: as many as `topic`, once that is there."""
         with mapped("count brokers"):
             return await admin.usual_replication_factor(self._cluster, topic)
+
+    async def replica_layout(self, topics: Collection[str]) -> ReplicaLayout:
+        """Return the brokers that are up, and those of each partition of these topics."""
+        with mapped("describe replicas"):
+            return await admin.replica_layout(self._cluster, topics)
 
     async def set_quota(
         self, kind: str, name: str | None, rates: Mapping[str, float | None]

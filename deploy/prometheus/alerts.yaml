@@ -59,7 +59,7 @@ groups:
         expr: dwcp_memory_used_bytes / dwcp_memory_budget_bytes >= 0.85
         for: 1m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory budget"}
+        annotations: {summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory budget: raise that or add nodes, and then restart it"}
       - alert: DwcpMirrorLag
         expr: dwcp_mirror_lag_seconds > 60
         for: 5m

@@ -31,7 +31,9 @@ def memory_problems(memory: MemoryUse) -> Iterator[Problem]:
         cause = (
             f"{used_bytes >> 20:,} of {budget_bytes >> 20:,} MiB are in use ({memory['source']})"
         )
-        remedy = "raise it, or add nodes"
+        remedy = (
+            "raise it or add nodes, and then restart this node: it keeps memory that it has used"
+        )
         yield Problem("memory", ProblemKind.MEMORY_HIGH, Severity.DEGRADED, cause, remedy)
 
 

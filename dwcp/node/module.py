@@ -11,6 +11,7 @@ from aiohttp import web
 from connectors.kafka.log import KafkaLog
 from connectors.supervisor import Fail
 from dwcp.config.region import RegionConfig
+from dwcp.node.health.headroom import StateShare
 from dwcp.node.health.outages import Silence
 from streams.federation.peers import Peers
 from streams.monitoring.outages import Standby
@@ -132,6 +133,14 @@ class Module:
     def outputs(self) -> list[str]:
         """Return the compacted topics that it writes now, beside `topics` and `dwcp.merged`."""
         return []
+
+    def mirror_topics(self) -> list[str]:
+        """Return the mirror topics that it writes, unless their replica count is configured."""
+        return []
+
+    def state_share(self) -> StateShare | None:
+        """Return the state that it holds; None if it takes none, or is loading some."""
+        return None
 
     def unverified_sources(self) -> list[str]:
         """Return the clusters for which this node's settings are not known to have worked."""

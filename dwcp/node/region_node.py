@@ -7,7 +7,7 @@ import time
 from collections.abc import AsyncIterator, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import faust
 import structlog
@@ -23,6 +23,7 @@ from dwcp.node.app_settings import app_settings, console_settings
 from dwcp.node.health.certificates import web_certificate_problems
 from dwcp.node.health.credentials import credential_problems, plain_address_problems
 from dwcp.node.health.foreign_clusters import foreign_kafka_problems
+from dwcp.node.health.headroom import Headroom, StateShare
 from dwcp.node.health.lost_settings import LostSettings
 from dwcp.node.health.outages import outages
 from dwcp.node.health.readiness import not_ready
@@ -72,6 +73,8 @@ from transport.aio.reloaded import Reloaded, collecting
 
 log = structlog.get_logger(__name__)
 
+MEMORY_S: Final = 5.0  # between measurements, while partitions do not move
+
 
 class RegionNode:
     """A region's node; `dwcp.node.modules` lists what it is made of.
@@ -109,6 +112,7 @@ class RegionNode:
         self._plain_addresses = plain_address_problems(config)
         self._supervisor = Supervisor(self._fail, exit_if_out_of_memory)
         self._reporters = Reporters()
+        self._headroom = Headroom()
 
     async def run(self, stop: asyncio.Event) -> None:
         """Run until `stop` is set.
@@ -182,8 +186,11 @@ class RegionNode:
         """Add the node's own problems to those of the modules that are on."""
         enabled = modules_on(self._config)
         problems = [*self._reporters.collect(NODE, self._own_problems()), *memory_problems(memory)]
+        if share := self._state_share():
+            problems += self._headroom.problems(memory, share)
         problems += (problem for problem in reported if enabled.get(problem.module, True))
-        if not self.is_ready:
+        is_explained = any(problem.kind is ProblemKind.NOT_READY for problem in problems)
+        if not (self.is_ready or is_explained):
             holds = any(module.holds_partitions for module in self._modules)
             problems.append(not_ready(problems, has_state=enabled["state"], holds_partitions=holds))
         problems += task_problems(self._supervisor.failures, Severity.DEGRADED, enabled)
@@ -201,6 +208,24 @@ class RegionNode:
         yield from credential_problems(self._credentials.values())
         yield from self._siblings.problems()
         yield from self._plain_addresses
+
+    def _used_bytes(self) -> int:
+        return memory_json(self._config.memory.budget_mib)["used_bytes"]
+
+    def _state_share(self) -> StateShare | None:
+        return next(filter(None, (module.state_share() for module in self._modules)), None)
+
+    def _measure_memory(self) -> None:
+        if share := self._state_share():
+            self._headroom.observe(self._used_bytes(), share.entity_count)
+
+    async def _keep_measuring_memory(self) -> None:
+        """Also after each move, because the node may give new partitions away at once."""
+        while True:
+            self._measure_memory()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(MEMORY_S):
+                    await self._node.rebalances.next().wait()
 
     def _build_modules(self) -> None:
         with collecting(self._credentials):
@@ -308,6 +333,8 @@ class RegionNode:
         app.task(supervised(partial(refuse_outdated_members, app, self._fail)))
         app.task(supervised(self._probe.run))
         app.task(supervised(self._lost_settings.run))
+        if config.state.enabled:
+            app.task(supervised(self._keep_measuring_memory))
         if config.web.has_rights or config.web.tls.cert is not None:
             siblings = partial(server.forwarder.siblings, Answerer.ALL_NODES)
             app.task(supervised(partial(self._siblings.run, neighbours, siblings)))
@@ -333,6 +360,7 @@ class RegionNode:
         app, web = server.app, self._config.web
         use_credentials(app, self._node.client)
         app.on_rebalance_complete.connect(self._on_assigned)
+        self._measure_memory()  # all is imported, and no partition is loaded
         try:
             await app.start()
         except OSError as error:

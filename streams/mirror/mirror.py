@@ -294,6 +294,17 @@ class Mirror:
             topic.name: topic.error for topic in self._mirrormaker_topics.values() if topic.error
         }
 
+    def inheriting_topics(self) -> list[str]:
+        """Return the topics that this node writes, and for which no replica count is configured."""
+        mirrored = [
+            topic.target_name
+            for source, task in self._tasks.items()
+            if not self.settings.replication_factors.get(source)
+            for topic in task.topics.values()
+            if topic.is_ours and not topic.is_original
+        ]
+        return [*mirrored, *(name for _, name in self._mirrormaker_topics)]
+
     def _start_mirrormaker_topics(
         self, tasks: asyncio.TaskGroup, task: MirrorTask, flow: MirrorMakerTopics
     ) -> None:

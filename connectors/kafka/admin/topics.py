@@ -15,6 +15,7 @@ from aiokafka import errors
 from aiokafka.protocol.admin import CreatePartitionsRequest, CreateTopicsRequest
 
 from connectors.kafka.admin.own_topics import KEEPING_MORE, lack_error, weaknesses
+from connectors.kafka.admin.reassignment import ReplicaLayout
 from connectors.kafka.admin.topic_risks import MIN_IN_SYNC, POLICY, majority
 from connectors.kafka.admin.topic_settings import (
     POLL_S,
@@ -186,6 +187,18 @@ async def usual_replication_factor(cluster: Cluster, topic: str) -> int:
     """
     metadata = (await cluster.refresh([topic]))[topic]
     return min(COPIES, len(cluster.brokers)) if metadata.error_code else metadata.replication_factor
+
+
+async def replica_layout(cluster: Cluster, names: Collection[str]) -> ReplicaLayout:
+    """Return where topics are; one that is missing, or hidden from us, is left out."""
+    metadata = await cluster.refresh(names)
+    replicas = {
+        (name, number): partition.replicas
+        for name in names
+        for number, partition in metadata[name].partitions.items()
+        if partition.replicas
+    }
+    return ReplicaLayout(cluster.racks, replicas)
 
 
 def _chunks(specs: Collection[TopicSpec]) -> Iterator[list[TopicSpec]]:

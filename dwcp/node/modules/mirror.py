@@ -137,6 +137,10 @@ class MirrorModule(Module):
         rows = self.mirror.to_json()
         return self._status(rows), self._problems(rows)
 
+    def mirror_topics(self) -> list[str]:
+        """See `Module`."""
+        return self.mirror.inheriting_topics()
+
     def silences(self) -> list[Silence]:
         """See `Module`. It watches the sources' clusters, and leaves their nodes to the links."""
         return [*source_silences(self.mirror.status.silent_sources(), self._began_ms, wall_ms())]

@@ -3,7 +3,6 @@
 It alters no topic. It looks again and again, because a default of the brokers may change.
 """
 
-from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import Final
@@ -14,11 +13,12 @@ from connectors.kafka.admin.topic_risks import alter_command, risks_of
 from connectors.log import TopicDescription, TopicSpec
 from connectors.retries import Retries
 from connectors.supervisor import running
+from dwcp.node.health.replicas import configured_problems, unconfigured_problems
 from dwcp.node.module import Module, Node
 from dwcp.node.preparation import NODE_TOPICS
 from schemas.errors import LogError
 from streams.monitoring.problems import Problem, ProblemKind, Severity
-from streams.topics import MERGED, TopicSettings, log_specs, merged_spec, topic_specs
+from streams.topics import MERGED, TopicSettings, is_own, log_specs, merged_spec, topic_specs
 
 log = structlog.get_logger(__name__)
 
@@ -56,12 +56,27 @@ class OwnTopicsModule(Module):
         described = await self._node.log.inspect_topics([spec.name for spec in specs])
         problems = [
             *_setting_problems(specs, described, self._node.client["bootstrap_servers"]),
-            *_replica_problems(self._node.config.state.replication_factor or 1, described),
+            *await self._replica_problems(),
         ]
         for problem in problems:
             if problem not in self._problems:
                 log.warning("topic.unsafe", text=problem.cause, remedy=problem.remedy)
         self._problems = problems
+
+    async def _replica_problems(self) -> list[Problem]:
+        """Mirror topics get a command of their own, because it may copy much more."""
+        node = self._node
+        bootstrap = node.client["bootstrap_servers"]
+        own = {*filter(is_own, await node.log.list_topics())}
+        if configured := node.config.state.replication_factor:
+            layout = await node.log.replica_layout(own)
+            return [*configured_problems(layout, own, configured, bootstrap)]
+        mirrored = {name for module in self._modules for name in module.mirror_topics()} - own
+        layout = await node.log.replica_layout(own | mirrored)
+        return [
+            *unconfigured_problems(layout, own, bootstrap),
+            *unconfigured_problems(layout, mirrored, bootstrap),
+        ]
 
     def _specs(self) -> list[TopicSpec]:
         config, factor = self._node.config, self._node.replication_factor
@@ -85,20 +100,6 @@ def _setting_problems(
             cause = f"{spec.name} has {' and '.join(map(str, risks))}"
             needed = {risk.name: risk.needed for risk in risks}
             yield _warning(cause, f"run {alter_command(spec.name, needed, bootstrap)}")
-
-
-def _replica_problems(configured: int, described: Descriptions) -> Iterator[Problem]:
-    """A cluster that chooses the count does so for all topics, so they share a problem."""
-    names_by_count = defaultdict[int, list[str]](list)
-    for name, topic in described.items():
-        if isinstance(topic, TopicDescription) and topic.replication_factor < configured:
-            names_by_count[topic.replication_factor].append(name)
-    for count, names in sorted(names_by_count.items()):
-        yield _warning(
-            f"the replication factor of {', '.join(sorted(names))} is {count}, not {configured}",
-            "add replicas with kafka-reassign-partitions.sh, or set "
-            f"`state.replication_factor: {count}` if the service replicates by itself",
-        )
 
 
 def _warning(cause: str, remedy: str) -> Problem:

@@ -10,6 +10,7 @@ import structlog
 
 from connectors.producer import ProducerSettings, StateProducer
 from connectors.supervisor import supervised
+from dwcp.node.health.headroom import StateShare
 from dwcp.node.heap import Heap
 from dwcp.node.merges import load_merges
 from dwcp.node.module import Json, Module, Node, Server
@@ -170,6 +171,19 @@ class StateModule(Module):
     def holds_partitions(self) -> bool:
         """See `Module`."""
         return bool(self.partitions.announced)
+
+    def state_share(self) -> StateShare | None:
+        """See `Module`."""
+        manager, store = self.partitions, self.view.store
+        is_loading = manager.steps.incoming or manager.assigned != store.partitions.keys()
+        if is_loading or not self._node.config.state.enabled:
+            return None
+        return StateShare(
+            entity_count=sum(len(state.entities) for state in store.partitions.values()),
+            held_count=len(store.partitions),
+            partition_count=store.partition_count,
+            node_count=len(self._nodes().get(STATE, ())),
+        )
 
     def status(self) -> Json:
         """See `Module`."""

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from aiokafka import errors
 
 from connectors.cluster_identity import ClusterIdentity, ClusterTraits
+from connectors.kafka.admin.reassignment import ReplicaLayout
 from connectors.kafka.errors import leader_error
 from connectors.kafka.log import APPEND_TIMEOUT_S, REQUEST_TIMEOUT_MS
 from connectors.log import ReadStatus
@@ -52,6 +53,8 @@ class Kafka:
         delay_s: Returns how long a request or an answer travels.
         broker: The transaction coordinator, after `use_protocol`.
         name_moved_to: The cluster to which its bootstrap name leads, if another.
+        racks: Of the brokers that are said to be up, by id.
+        reassigned: The replicas of partitions that are not on the first brokers.
     """
 
     def __init__(self, cluster):
@@ -60,6 +63,8 @@ class Kafka:
         self.delay_s = lambda: 0
         self.broker = None
         self.name_moved_to = None
+        self.racks = {1: None}
+        self.reassigned = {}
         self._groups = {}
 
     @property
@@ -72,6 +77,17 @@ class Kafka:
 
     def serves(self, tp):
         return self.is_up and tp not in self.cluster.leaderless
+
+    async def replica_layout(self, names):
+        topics = [self.cluster.inspect(name) for name in self.cluster.topics() if name in names]
+        replicas = {
+            (topic.info.name, number): [*range(1, topic.replication_factor + 1)]
+            for topic in topics
+            for number in range(topic.info.partition_count)
+        }
+        return ReplicaLayout(
+            self.racks, {tp: self.reassigned.get(tp, replicas[tp]) for tp in replicas}
+        )
 
     def group(self, name):
         if name not in self._groups:
@@ -267,6 +283,10 @@ class Client(_Remote):
 
     async def usual_replication_factor(self, _topic):
         return 1
+
+    async def replica_layout(self, topics):
+        describe = self.connection.kafka.replica_layout
+        return await self.connection.request("replica_layout", describe, topics)
 
     def limits(self, **_):
         return []
