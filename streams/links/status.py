@@ -10,6 +10,7 @@ from transport.hde.unit import Encoding, read_unit_header
 
 _TIERS: Final = {"local": 10, "regional": 50}  # ms, round trip
 _COUNTERS: Final = ("wire_bytes", "raw_bytes", "encoded_bytes", "units", "rewinds", "cuts")
+_NOT_IN_JSON: Final = ("refusal", "was_welcomed")
 
 
 def _flows() -> dict[str, FlowAccount]:
@@ -44,6 +45,7 @@ class SenderStatus:
         payload_wire_bytes: The part of `wire_bytes` that `raw_bytes` and `copied_bytes` took, with
             baselines and copies of frames. The rest is moves and state transfers.
         refusal: The code of the broken rule, while `state` is `refused`. JSON has it in `error`.
+        was_welcomed: That refusal is ours: the peer had accepted the session. Not in JSON.
     """
 
     peer: str
@@ -79,6 +81,7 @@ class SenderStatus:
     payload_wire_bytes: int = 0
     cut_error: str = ""
     refusal: str = ""
+    was_welcomed: bool = False
 
     def note_failure(self, state: str, error: str) -> None:
         """Take the end of a session or of an attempt. Only a session that was up is cut."""
@@ -220,5 +223,5 @@ class FallbackStatus:
 
 
 def _to_json(status: SenderStatus | ReceiverStatus) -> dict[str, Any]:
-    found = {name: getattr(status, name) for name in status.__slots__ if name != "refusal"}
+    found = {name: getattr(status, name) for name in status.__slots__ if name not in _NOT_IN_JSON}
     return found | {"flows": {topic: flow.to_json() for topic, flow in status.flows.items()}}

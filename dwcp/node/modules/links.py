@@ -13,6 +13,7 @@ from connectors.supervisor import in_module, supervised
 from connectors.timing import wall_ms
 from dwcp.node.baselines import add_baselines, make_baselines
 from dwcp.node.fallbacks import Fallbacks
+from dwcp.node.first_link import FirstLink
 from dwcp.node.health.arrival import StateArrival
 from dwcp.node.health.certificates import link_certificate_problems
 from dwcp.node.health.links import link_problems, link_severity, problems_without_links
@@ -160,11 +161,16 @@ class LinksModule(Module):
         self._arrival = StateArrival(exchange, self._gossip.peers, self._outgoing)
         self._reach = ReachHealth(config.region)
         self._silences = Silences()
+        self._first_link = FirstLink(
+            exchange, node.settings, self.senders, self._group, self._listener.status.values
+        )
 
     async def load(self) -> None:
         """Learn who the peers are, the directory of regions, and whether our log is new."""
         await self.senders.load()
         await self.exchange.load()
+        if self._node.config.is_linked:
+            await self._first_link.load()
         self._node.restrictions.residency.listeners.append(self._on_restrictions)
         await Retries("links.kafka_id_unknown").until_done(self._read_kafka_id)
         if self._node.config.state.enabled:
@@ -183,6 +189,7 @@ class LinksModule(Module):
         server.app.task(supervised(self.senders.run))
         server.app.task(supervised(self._keep_measuring))
         server.app.task(supervised(self._follow_kafka_id))
+        server.app.task(supervised(self._first_link.run))
         follow_assignment(server.app, self._switch.assign)
         with in_module("state"):
             server.app.task(supervised(self._switch.run))
@@ -205,7 +212,7 @@ class LinksModule(Module):
     @property
     def is_ready(self) -> bool:
         """See `Module`."""
-        return not self._switch.is_beginning
+        return self._first_link.is_ready and not self._switch.is_beginning
 
     def announce(self, member: Member) -> Member:
         """See `Module`."""
@@ -274,6 +281,7 @@ class LinksModule(Module):
             cause = f"entities differed from a peer's (repaired: {repaired:,}): see the log"
             yield Problem("state", ProblemKind.STATE_DIFFERED, Severity.DEGRADED, cause)
         yield from self._switch.problems()
+        yield from self._first_link.problems(self._node.client["bootstrap_servers"])
         yield from rule_problems(self._node.config, exchange)
         yield from transfer_warnings(exchange, routes)
         yield from self._lasting_problems()
@@ -388,6 +396,9 @@ class LinksModule(Module):
     def _forget_steering(self, sender: OutboundSettings) -> None:
         if sender.status.is_learned:
             self._steerings[:] = [kept for kept in self._steerings if kept.run != sender.steer]
+
+    def _group(self) -> tuple[Member, ...]:
+        return self._members()
 
     def _nodes(self) -> tuple[NamedNode, ...]:
         return tuple(named_node(self._node.config.region, member) for member in self._members())

@@ -7,7 +7,7 @@ from typing import Final
 
 import structlog
 
-from schemas.errors import LinkClosedError, LinkError, PeerSilentError
+from schemas.errors import LinkClosedError, LinkError, PeerRefusedError, PeerSilentError
 from schemas.registry import Record
 from streams.links.channel import Channels
 from streams.links.io.outbound_settings import OutboundSettings
@@ -213,7 +213,11 @@ class OutboundLink:
     async def _pump_control(self, wire: Wire) -> None:
         session = self.session
         with first_contact(self.status.address, lambda: session.is_established):
-            await pump_control(session, wire, session.receive_control, self._handle)
+            try:
+                await pump_control(session, wire, session.receive_control, self._handle)
+            except PeerRefusedError:
+                self.status.was_welcomed = bool(self.peer_node)
+                raise
 
     def _may_be_second(self) -> bool:
         links, node_id = self._outgoing.links, self.reached.node_id
