@@ -8,6 +8,7 @@ import pytest
 from connectors.log import NewRecord, TopicSpec
 from dwcp.node.modules.links import LinksModule
 from streams import topics
+from tests.harness.simulated.nodes.node import READY_S
 from tests.harness.simulated.nodes.world import LEAN, Region, Timers, World
 from tests.harness.waiting import pause_s
 from tests.harness.web_node import ON
@@ -69,6 +70,16 @@ def what_east_knows(world):
     }
 
 
+async def joined(copy):
+    """Wait until its node holds its work. A peer's refusal keeps it from being ready."""
+    node = copy.node if copy.nodes else copy.launch()
+
+    def has_joined():
+        return node in copy.group.nodes and node.product._is_assigned and node.manager.is_ready
+
+    await copy.world.until(has_joined, READY_S, f"start of {node}")
+
+
 async def is_refused(copy):
     (link,) = (await copy.node.read("/status"))["links_out"]
     return link["state"] == "refused" and "region_log" in link["error"]
@@ -87,10 +98,11 @@ async def test_it_is_refused_and_changes_nothing(monkeypatch, layout, name):
         if layout == "older copy":
             as_older_release(monkeypatch, copy)
         copy.launch().on_call = lambda _: pause_s(0.1)  # it dials before it holds a partition
-        await copy.settled()
+        await joined(copy)
         await pause_s(REDIALS_S)
         assert what_east_knows(world) == before
         assert await is_refused(copy)
+        assert not copy.node.is_ready
 
 
 @pytest.mark.long
@@ -143,7 +155,7 @@ async def test_a_region_that_is_not_dialled_keeps_its_session():
         await mirroring(world)
         before = links(east)
         copy = other_west(world)
-        await copy.start()
+        await joined(copy)
         await pause_s(REDIALS_S)
         assert links(east) == before
         assert await is_refused(copy)
@@ -157,7 +169,7 @@ async def test_a_copy_among_the_listed_addresses_gets_no_session(west_settings):
         west.configure(**west_settings)
         west.listed = [*west.link_addresses, "127.0.3.1:7400"]
         await mirroring(world)
-        await other_west(world, node="staging").start()
+        await joined(other_west(world, node="staging"))
         await pause_s(REDIALS_S)
         assert [state for _, state, _ in links(east, "links_out")] == ["up", "refused"]
 
