@@ -23,11 +23,13 @@ def unconfigured_problems(
     wanted = min(COPIES, broker_count)
     for count, names in _by_factor(layout, topics, wanted):
         cause = f"{_factor_of(names)} is {count}, although {broker_count} brokers are up"
-        advice = f"set `state.replication_factor: {count}` to keep that, or add replicas"
+        remedy = (
+            f"set `state.replication_factor: {count}` to keep that; or add replicas, and restart "
+            "the nodes afterwards for the sake of new topics. To add them, run "
+            f"{reassign_command(layout, names, wanted, bootstrap)}"
+        )
         if wanted < COPIES:
-            advice = f"start a third broker first, since writes need both of two replicas; {advice}"
-        command = reassign_command(layout, names, wanted, bootstrap)
-        remedy = f"{advice} and then restart the nodes: run {command}"
+            remedy = f"start a third broker first, since writes need both of two replicas; {remedy}"
         yield Problem("kafka", ProblemKind.TOO_FEW_REPLICAS, Severity.WARNING, cause, remedy)
 
 
