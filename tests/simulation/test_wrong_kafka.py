@@ -198,11 +198,12 @@ async def test_a_new_region_that_refuses_a_peers_copy_stays_ready():
         east, west = world
         copy = world.regions["copy"] = Region(world, "west", 1, empty_kafka().cluster)
         copy.peers = ["east"]
-        for region in (west, copy):  # no session shares a partition with east, so none is proof
+        for region in (west, copy):
             region.configure(state={"enabled": False})
         west.listed = [*west.link_addresses, *copy.link_addresses]
         east.listed = [f"{east.subnet}.9:7400"]
         await asyncio.gather(west.start(), copy.start())
+        east.kafka.delay_s = lambda: 0.1  # it refuses one of them before it has loaded
         await stays(await east.launch().ready(), is_ready=True)
         assert is_refused(east.node)
 
