@@ -280,7 +280,7 @@ class Cluster:
         loaded = {}
         response = await self._ask_metadata(topics)
         self._leaders.clear()
-        self.racks = {node_id: rack for node_id, _, _, rack, *_ in response.brokers}
+        self.racks = {node_id: next(iter(rack), None) for node_id, _, _, *rack in response.brokers}
         for code, name, topic_id, _, rows, *_ in response.topics:
             partitions = {
                 partition: PartitionMetadata(
