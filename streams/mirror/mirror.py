@@ -152,7 +152,7 @@ class Mirror:
         self.stray_groups = StrayGroups(self.clusters, self.homes, translator)
         self.journal = Journal(view, self.inspector)
         self.departures = Departures(region, view, self.rules, self.stored_homes)
-        self.failback = Failback(log_, self.reverser, self.rule_store)
+        self.failback = Failback(log_, self.reverser, self.rule_store, settings.mirrormaker)
         change_log = ChangeLog(log_, region, settings.node)
         self.restorer = Restorer(log_, self.marks.saved_settings, change_log)
         self.reconciler = Reconciler(
@@ -293,6 +293,17 @@ class Mirror:
         return {
             topic.name: topic.error for topic in self._mirrormaker_topics.values() if topic.error
         }
+
+    def inheriting_topics(self) -> list[str]:
+        """Return the topics that this node writes, and for which no replica count is configured."""
+        mirrored = [
+            topic.target_name
+            for source, task in self._tasks.items()
+            if not self.settings.replication_factors.get(source)
+            for topic in task.topics.values()
+            if topic.is_ours and not topic.is_original
+        ]
+        return [*mirrored, *(name for _, name in self._mirrormaker_topics)]
 
     def _start_mirrormaker_topics(
         self, tasks: asyncio.TaskGroup, task: MirrorTask, flow: MirrorMakerTopics
