@@ -18,6 +18,7 @@ from tests.harness.chart import TOKENS
 from tests.harness.waiting import pause_s
 
 ENTITY_COUNT = 48  # so that every partition has some
+ERRORS_SHOWN = 3
 PAUSE_S = 0.1
 KILLED_NODE_WAIT_S = 7.5  # of a write; see "Losing a machine" in docs/benchmarks.md
 READ_TOKEN, WRITE_TOKEN = TOKENS["DWCP_READ_TOKEN"], TOKENS["DWCP_WRITE_TOKEN"]
@@ -44,13 +45,15 @@ class Disturbance:
 
     def assert_harmless(self, allowed: str | None = None) -> None:
         """Assert short waits, and no error but those with `allowed` in their text."""
-        assert [error for error in self.errors if allowed is None or allowed not in error] == []
-        assert self.longest_wait_s <= KILLED_NODE_WAIT_S
+        errors = [error for error in self.errors if allowed is None or allowed not in error]
+        assert not errors, errors
+        assert self.longest_wait_s <= KILLED_NODE_WAIT_S, self.waits_s
 
     def __str__(self) -> str:
         waits = ", ".join(f"{kind} {wait_s:.1f}" for kind, wait_s in sorted(self.waits_s.items()))
         counts = f"{len(self.errors)} errors in {self.calls.total():,} calls"
-        return f"longest wait {self.longest_wait_s:.1f} s ({waits}), {counts}"
+        summary = f"longest wait {self.longest_wait_s:.1f} s ({waits}), {counts}"
+        return "\n    ".join([summary, *self.errors[:ERRORS_SHOWN]])
 
 
 def under_load(
