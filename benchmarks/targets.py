@@ -23,7 +23,6 @@ import zstandard
 from rich.console import Console
 
 from benchmarks.forecast import narrow_link
-from benchmarks.hde.baselines import NOTE as NO_AUTOMATIC_BASELINES
 from benchmarks.state_rates.fleet import BATCH_CHANGES
 from benchmarks.state_rates.steady import FLEET, steady_fleet
 from benchmarks.wan.backlog import REPEATS, state_beside_backlog
@@ -131,7 +130,7 @@ def main() -> None:
         "reconnect": reconnect,
         "stall": stall,
         "keys": keys,
-        "baselines": baselines,
+        "baselines": lambda: baselines(options.data),
         "models": lambda: models(options.data),
         "elsewhere": elsewhere,
     }
@@ -379,10 +378,16 @@ def keys() -> Iterator[Target]:
     yield target.noting(found).at_rates(by_rate)
 
 
-def baselines() -> Iterator[Target]:
-    """Keep the row of automatic baselines, which programs may look for."""
-    text = "more bytes than without, their transfer included"
-    yield Target("automatic baselines", text, None, most=1, note=NO_AUTOMATIC_BASELINES)
+def baselines(data: Path) -> Iterator[Target]:
+    """Compare the bytes of state with automatic baselines and without."""
+    no_data: Json = {} if data.is_dir() else {"note": f"{data} is missing: name it with --data"}
+    result = no_data or _run("benchmarks.hde.baselines", "--data", str(data))
+    rows = result.get("rows", ())
+    text = "more bytes than without, their transfer included: the worst data set, link and moment"
+    if rows:
+        text += f"; the best ends at {min(row['extra_percent'] for row in rows):+.1f} %"
+    worst = max((row["peak_percent"] for row in rows), default=None)
+    yield Target("automatic baselines", text, worst, most=1).noting(result)
 
 
 def models(data: Path) -> Iterator[Target]:

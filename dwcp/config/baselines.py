@@ -12,7 +12,8 @@ class BaselineConfig(Section):
         300.0,
         ge=0,
         allow_inf_nan=False,
-        description="time between checks that drop old baselines and renew a posted one; 0: never",
+        description="time between checks that drop old baselines, renew a posted one and make "
+        "automatic ones; 0: never",
     )
     size_kib: int = Field(100, ge=1, le=1_024, description="size of one baseline")
     memory_mib: int = Field(16, ge=1, le=1_024, description="baseline cache size per region")

@@ -97,7 +97,7 @@ def validate(model: type[S], written: dict[str, Any]) -> Report[S]:
     content, warnings = translate_config(_without_empty_sections(model, written))
     novacron = translate_novacron(model, content)
     try:
-        config, problems, invalid = model.model_validate(novacron.content), [], []
+        config, problems, invalid = model.model_validate(novacron.content, context=novacron), [], []
     except ValidationError as error:
         details = error.errors()[:PROBLEMS_MAX]
         problems = [problem for detail in details for problem in explain(model, detail)]
@@ -110,6 +110,7 @@ def validate(model: type[S], written: dict[str, Any]) -> Report[S]:
     ]
     if not invalid:  # else a protection may be missing only because its setting was left out
         novacron.enforce(config)
+        novacron.warn_of_timeouts(config)
     warnings += [text for _, section in sections_of(config) for text in section.warnings()]
     problems = [*novacron.problems, *map(novacron.traced, problems)]
     return Report(config, problems, warnings + novacron.warnings)

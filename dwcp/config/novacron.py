@@ -79,6 +79,14 @@ _CEILINGS: Final = {
 # These decide what leaves the region and how, so a contradiction is an error.
 _SAFEGUARDS: Final = ("link.plain", "link.enabled", "link.members_only", "state.replicated")
 _ZSTD_LEVEL_MAX: Final = 19
+# These ask for automatic baselines, unless they are 0.
+_BASELINE_INTERVALS: Final = (
+    "baseline_interval",
+    "compression.baseline_interval",
+    "compression.delta_encoding.baseline_interval_sec",
+)
+# How long these leave a failure unnoticed. In NovaCron, their keys only limit one read or write.
+_UNNOTICED: Final = {"link.silence_ms": "a dead link", "link.stall_ms": "a stalled TCP stream"}
 
 _EFFECTIVE: Final = {*_SWITCHES, *_CONVERSIONS, *DEMANDS}
 _KEYS: Final = {*_EFFECTIVE, *ORIGINAL_KEYS, *ALIASES, *ADVICE}
@@ -115,6 +123,29 @@ class Translation:
     origins: dict[str, str] = field(default_factory=dict)
     demands: dict[Demand, Entry] = field(default_factory=dict)
     is_released_form: bool = False
+    enables_dictionary: bool | None = None
+    has_baseline_interval: bool = False
+
+    @property
+    def asks_for_baselines(self) -> bool:
+        """Whether NovaCron's keys ask for automatic baselines. Its switch has the last word."""
+        if self.enables_dictionary is None:
+            return self.has_baseline_interval
+        return self.enables_dictionary
+
+    def warn_of_timeouts(self, config: Section) -> None:
+        """Warn of each translated setting that changes how long a failure goes unnoticed."""
+        for setting, failure in _UNNOTICED.items():
+            if setting not in self.origins:
+                continue
+            section_name, name = setting.split(".")
+            section = getattr(config, section_name)
+            time_ms, default_ms = getattr(section, name), type(section).model_fields[name].default
+            if time_ms != default_ms:
+                self.warnings.append(
+                    f"{self.origins[setting]} sets {setting}, so {failure} is noticed after "
+                    f"{time_ms / 1_000:g} s: remove it for the default of {default_ms / 1_000:g} s"
+                )
 
     def enforce(self, config: Section) -> None:
         """Refuse the security settings that the resulting configuration does not keep."""
@@ -239,9 +270,7 @@ def _translate(translation: Translation, model: type[Section], entry: Entry) -> 
     origin, key, value = entry
     demands = DEMANDS[key](value) if key in DEMANDS else ()
     if key in _SWITCHES:
-        if not read.flag(value):
-            for setting, off in _SWITCHES[key].items():
-                translation.put(origin, setting, off)
+        _switch(translation, entry)
     elif key in _CONVERSIONS:
         _convert(translation, entry)
     elif key in ORIGINAL_KEYS and (key in DEMANDS or origin.removeprefix("dwcp.") == key):
@@ -256,6 +285,16 @@ def _translate(translation: Translation, model: type[Section], entry: Entry) -> 
         translation.demands.setdefault(demand, entry)
 
 
+def _switch(translation: Translation, entry: Entry) -> None:
+    origin, key, value = entry
+    is_on = read.flag(value)
+    if key == "compression.enable_dictionary" and translation.enables_dictionary is not False:
+        translation.enables_dictionary = is_on
+    if not is_on:
+        for setting, off in _SWITCHES[key].items():
+            translation.put(origin, setting, off)
+
+
 def _convert(translation: Translation, entry: Entry) -> None:
     origin, key, value = entry
     warn = translation.warnings.append
@@ -268,6 +307,8 @@ def _convert(translation: Translation, entry: Entry) -> None:
         converted = _ZSTD_LEVEL_MAX
         warn(f"{origin} is lowered: {setting} is at most {converted}")
     translation.put(origin, setting, converted)
+    if key in _BASELINE_INTERVALS and converted > 0:
+        translation.has_baseline_interval = True
     if translation.origins.get(setting) != origin or not converted:
         return
     if key == "transport.pacing_rate":  # NovaCron's code says bytes, and its examples say bits

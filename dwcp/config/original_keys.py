@@ -6,6 +6,8 @@ from typing import Any, Final
 _LOG_WAITS: Final = "remove it: regions catch up from Kafka, see `state.retention_hours`"
 _NO_BUFFERS: Final = "remove it: the kernel sizes socket buffers"
 _ALWAYS: Final = "remove it: always on"
+_AUTOMATIC: Final = "keep it in a `dwcp:` block, for automatic baselines"
+_INTERVAL: Final = f"write `baselines.interval_s`, in seconds; or {_AUTOMATIC}"
 
 ORIGINAL_KEYS: Final[dict[str, str]] = {
     "enabled": "write `link.enabled`",
@@ -15,7 +17,7 @@ ORIGINAL_KEYS: Final[dict[str, str]] = {
     # dwcp, of the federation
     "hde_enabled": "write `hde.enabled`",
     "dictionary_size": "write `baselines.size_kib`, in KiB",
-    "baseline_interval": "write `baselines.interval_s`, in seconds",
+    "baseline_interval": _INTERVAL,
     "compression_level": "write `hde.compression_level`",
     "compression_ratio": "remove it: the ratio is measured, see `dwcp status`",
     "amst_enabled": "write `link.data_streams_max: 1` for a single stream",
@@ -77,10 +79,10 @@ ORIGINAL_KEYS: Final[dict[str, str]] = {
     "compression.algorithm": "remove it: it is zstd",
     "compression.level": "write `hde.compression_level`: 0 none, 1 fast, 3 balanced, 9 most",
     "compression.enable_delta_encoding": "write `hde.bandwidth_threshold: 1` to turn deltas off",
-    "compression.baseline_interval": "write `baselines.interval_s`, in seconds",
+    "compression.baseline_interval": _INTERVAL,
     "compression.max_delta_chain": "write `baselines.chain_max`",
     "compression.delta_algorithm": "remove it: each unit says how it is encoded",
-    "compression.enable_dictionary": "remove it: a baseline is made only on request",
+    "compression.enable_dictionary": f"remove it, or {_AUTOMATIC}",
     "compression.dictionary_update_interval": "write `baselines.interval_s`, in seconds",
     "compression.enable_adaptive": "write `hde.bandwidth_threshold: 1` to turn it off",
     "compression.adaptive_threshold": "write `hde.bandwidth_threshold`",

@@ -15,6 +15,9 @@ from pydantic import (
     BaseModel,
     Field,
     PlainValidator,
+    PrivateAttr,
+    SerializerFunctionWrapHandler,
+    model_serializer,
     model_validator,
 )
 
@@ -31,6 +34,7 @@ from dwcp.config.mirror import MirrorConfig
 from dwcp.config.mirror_sources import Addresses
 from dwcp.config.modules import ForecastConfig, MemoryConfig, PlacementConfig
 from dwcp.config.move import MoveConfig
+from dwcp.config.novacron import Translation
 from dwcp.config.presets import Preset, with_preset
 from dwcp.config.residency import ResidencyConfig
 from dwcp.config.rule_names import key_space_problems
@@ -376,11 +380,24 @@ class RegionConfig(Section):
         {},
         description="link address of each neighbouring region: a node's, a balancer's, or a list",
     )
+    _asks_for_baselines: bool = PrivateAttr(default=False)  # only NovaCron's keys can say so
 
     @model_validator(mode="before")
     @classmethod
     def _use_preset(cls, content: Any) -> Any:
         return with_preset(content)
+
+    def model_post_init(self, context: Any, /) -> None:
+        """Keep what NovaCron's keys say beyond our own settings."""
+        self._asks_for_baselines = isinstance(context, Translation) and context.asks_for_baselines
+
+    @model_serializer(mode="wrap")
+    def _with_novacrons_keys(self, serialize: SerializerFunctionWrapHandler) -> Any:
+        """Write NovaCron's key too, or a file of these values would configure another node."""
+        values = serialize(self)
+        if self.has_automatic_baselines:
+            values["dwcp"] = {"compression": {"enable_dictionary": True}}
+        return values
 
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""
@@ -410,6 +427,11 @@ class RegionConfig(Section):
             yield (
                 "link.members_only is not set, so regions that are not in `peers` may link and "
                 "change state: add `link: {members_only: true}`, or write false to admit them"
+            )
+        if self.compliance and self._asks_for_baselines:
+            yield (
+                "NovaCron's keys ask for automatic baselines, which stay off under "
+                "`compliance: true`, because a baseline holds parts of records"
             )
 
     def omissions(self) -> Iterator[ConfigError]:
@@ -449,6 +471,12 @@ class RegionConfig(Section):
     def is_linked(self) -> bool:
         """Whether this node has to do with others: else its link port stays closed."""
         return self.link.enabled and (bool(self.peers) or "listen" in self.link.model_fields_set)
+
+    @property
+    def has_automatic_baselines(self) -> bool:
+        """Whether this node trains baselines without a request."""
+        is_reviewed = self.hde.enabled and self.baselines.interval_s > 0
+        return self._asks_for_baselines and is_reviewed and not self.compliance
 
     @property
     def peer_addresses(self) -> dict[str, list[str]]:

@@ -21,7 +21,12 @@ from streams.web.baselines import add_routes
 def make_baselines(node: Node, senders: Sequence[OutboundSettings]) -> Baselines:
     """Make what a node holds, and sends to the peers of `senders`."""
     config, limits = node.config, node.config.baselines
-    settings = BaselineSettings(limits.size_kib << 10, limits.memory_mib << 20, limits.chain_max)
+    settings = BaselineSettings(
+        size_bytes=limits.size_kib << 10,
+        memory_bytes=limits.memory_mib << 20,
+        chain_max=limits.chain_max,
+        is_automatic=config.has_automatic_baselines,
+    )
     residency = node.restrictions.residency
     baselines = Baselines(config.region, config.node_name, node.log, senders, settings, residency)
     baselines.lease = node.restrictions.lease

@@ -11,32 +11,15 @@ from typing import Any, Final, NamedTuple
 
 import zstandard
 
-from connectors.log import LogRecord
 from schemas.errors import BadUnitError
-from schemas.registry import Record, encode_bare
+from schemas.registry import Record
 from transport.hde.blob import decode_blob, encode_blob
-from transport.hde.controller import Mode
-from transport.hde.keyed import KeyedEncoder
-from transport.hde.node_memory import NodeMemory
-from transport.hde.unit import NOTHING, Encoding, Named
+from transport.hde.unit import NOTHING, Named
 
 CONTENT_BYTES_MAX: Final = 1 << 24
 POSTED: Final = " posted "  # in `Baseline.node`, before a service's id: older nodes accept that
-SAMPLED_BYTES: Final = 2 << 20
-_CACHE_BYTES: Final = 16 << 20
 _SAMPLE_BYTES: Final = 2_048
 _LEVEL: Final = 3
-
-
-def newest(records: Sequence[LogRecord]) -> list[LogRecord]:
-    """Return as many of the newest records as training needs, oldest first."""
-    by_time = sorted(records, key=lambda record: record.record_time_ms)
-    kept: list[LogRecord] = []
-    size_bytes = 0
-    while by_time and size_bytes < SAMPLED_BYTES:
-        kept.append(by_time.pop())
-        size_bytes += kept[-1].size_bytes
-    return kept[::-1]
 
 
 def train(values: Sequence[bytes], size_bytes: int) -> bytes:
@@ -53,34 +36,6 @@ def train(values: Sequence[bytes], size_bytes: int) -> bytes:
         return zstandard.train_dictionary(size_bytes, pieces, level=_LEVEL).as_bytes()
     except zstandard.ZstdError:  # they are too much alike
         return latest
-
-
-def train_for(mode: Mode, records: Sequence[LogRecord], size_bytes: int) -> bytes:
-    """Return a baseline for flows of a mode.
-
-    Behind `keyed`, zstd sees edits and packed ids, not documents. The start of such a flow saves
-    more there than a dictionary does.
-    """
-    if mode.encoding is not Encoding.KEYED:
-        return train([record.value or b"" for record in records], size_bytes)
-    encoder = KeyedEncoder(NodeMemory())
-    content = bytearray()
-    for record in records:
-        content += encoder.encode(_unit([record]), _CACHE_BYTES) or b""
-        if len(content) >= size_bytes:
-            break
-    return bytes(content[:size_bytes])
-
-
-def _unit(records: Sequence[LogRecord]) -> bytes:
-    """Leave the headers out: they can hold what no peer may see."""
-    rows = [
-        record._asdict() | {"offset_delta": number, "headers": []}
-        for number, record in enumerate(records)
-    ]
-    start = records[0].offset
-    part = {"partition": 0, "from_offset": start, "to_offset": start + len(rows), "records": rows}
-    return encode_bare("LinkBatch", {"ranges": [part]})
 
 
 @dataclass(slots=True)

@@ -5,9 +5,12 @@ The files here have the shapes of NovaCron's, with other values.
 
 import pytest
 import yaml
+from click.testing import CliRunner
 
+from dwcp.cli import main
 from dwcp.config.loading import validate
-from dwcp.config.region import RegionConfig, flat_settings
+from dwcp.config.region import RegionConfig, flat_settings, load_config
+from dwcp.node.workers import worker_config
 
 DEPLOYMENT = """
 dwcp:
@@ -252,3 +255,78 @@ def test_endless_unknown_keys_end_in_one_error():
 
     assert len(found.problems) == 1
     assert len(found.warnings) < 500
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("dwcp: {transport: {read_timeout: 30s}}", ["a dead link is noticed after 30 s"]),
+        ("dwcp: {transport: {readTimeout: 3500ms}}", ["a dead link is noticed after 3.5 s"]),
+        ("dwcp: {transport: {write_timeout: 2m}}", ["a stalled TCP stream is noticed after 120 s"]),
+        ("dwcp: {transport: {read_timeout: 5s, write_timeout: 1m}}", []),
+        ("dwcp: {transport: {read_timeout: 30s}}\nlink: {silence_ms: 9000}", []),
+    ],
+)
+def test_a_timeout_that_changes_when_a_failure_is_noticed_gets_a_warning(text, expected):
+    warnings = [warning for warning in report(text).warnings if "is noticed" in warning]
+
+    assert [warning.split(", so ")[1].split(":")[0] for warning in warnings] == expected
+
+
+DICTIONARY = "dwcp: {compression: {enable_dictionary: true}}\n"
+COMPLIANT = """
+compliance: true
+link: {tls: {ca: a, cert: b, key: c}}
+web: {tls: {ca: a, cert: b, key: c}}
+kafka: {bootstrap: '127.0.0.1:19092', client: {security_protocol: SSL}}
+residency: {key_spaces: {vms: []}}
+"""
+ARE_BASELINES_AUTOMATIC = {
+    DICTIONARY: True,
+    DICTIONARY + "baselines: {interval_s: 7}": True,
+    DEPLOYMENT: True,
+    SPECIFICATION: True,
+    "dwcp: {baseline_interval: 5m}": True,
+    "dwcp: {compression: {baselineInterval: 5m}}": True,
+    "dwcp: {compression: {dictionary: {enabled: true}}}": True,
+    "": False,
+    "dwcp:": False,
+    CHART: False,
+    "preset: production\ndwcp: {enabled: true}": False,
+    "baselines: {interval_s: 60}": False,
+    "baselines: {preset: production}": False,
+    "dwcp: {compression: {dictionary_update_interval: 2h}}": False,
+    "dwcp: {baseline_interval: 0}\nbaselines: {interval_s: 60}": False,
+    "dwcp: {compression: {baseline_interval: 5m, enable_dictionary: false}}": False,
+    "dwcp: {baseline_interval: 5m, compression: {enable_dictionary: false}}\n"
+    "baselines: {interval_s: 60}": False,
+    DICTIONARY + "baselines: {interval_s: 0}": False,
+    DICTIONARY + "hde: {enabled: false}": False,
+    DICTIONARY + COMPLIANT + ENCRYPTION: False,
+}
+
+
+@pytest.mark.parametrize(("text", "expected"), ARE_BASELINES_AUTOMATIC.items())
+def test_only_novacrons_keys_make_baselines_automatic(text, expected, tmp_path):
+    written, shown = tmp_path / "written.yaml", tmp_path / "shown.yaml"
+    written.write_text(f"region: eu\n{text}")
+    shown.write_text(load_config(written).model_dump_json())
+    worker = worker_config(load_config(written, bootstrap="127.0.0.1:19093"), 1)
+
+    assert worker.has_automatic_baselines == expected
+    assert load_config(written).has_automatic_baselines == expected
+    assert load_config(shown).has_automatic_baselines == expected
+
+
+def test_compliance_says_that_it_keeps_automatic_baselines_off():
+    assert "stay off" in str(report(DICTIONARY + COMPLIANT + ENCRYPTION).warnings)
+    assert "stay off" not in str(report(COMPLIANT + ENCRYPTION).warnings)
+
+
+def test_the_diff_shows_automatic_baselines(tmp_path):
+    (tmp_path / "eu.yaml").write_text(f"region: eu\n{DICTIONARY}")
+
+    result = CliRunner().invoke(main, ["config", "diff", str(tmp_path / "eu.yaml"), "--json"])
+
+    settings = yaml.safe_load(result.stdout)["settings"]
+    assert settings == {"dwcp.compression.enable_dictionary": [False, True]}

@@ -1,13 +1,14 @@
 """Baselines of a node at work: made of the log's last records, kept, sent to peers, taken in.
 
 A record of `dwcp.baselines` (compacted, by name) is a `Baseline`. What we make stands there against
-the one before; a peer gets it whole. One is made only on request.
+the one before; a peer gets it whole. `baseline_choice` decides who gets one unasked.
 """
 
 import asyncio
 import time
+from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import structlog
@@ -19,17 +20,11 @@ from connectors.supervisor import in_module
 from schemas.errors import BadUnitError, EventError
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
-from streams.links.baselines import (
-    POSTED,
-    SAMPLED_BYTES,
-    Chain,
-    Directory,
-    name_bytes,
-    newest,
-    train_for,
-)
+from streams.links.baseline_choice import SAMPLED_BYTES, Ledger, LinkUse, newest, train_for
+from streams.links.baselines import POSTED, Chain, Directory, name_bytes
 from streams.links.control import STATE
 from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
+from streams.links.status import SenderStatus
 from streams.security.io.lease import Lease
 from streams.security.residency import Residency
 from transport.hde.controller import Mode
@@ -50,11 +45,13 @@ class BaselineSettings:
         size_bytes: Of one baseline.
         memory_bytes: Of every region's baselines here.
         chain_max: Differences after a whole baseline.
+        is_automatic: Whether one is made unasked, for a peer where it pays.
     """
 
     size_bytes: int = 100 << 10
     memory_bytes: int = 16 << 20
     chain_max: int = 10
+    is_automatic: bool = False
 
 
 @dataclass(slots=True)
@@ -62,6 +59,7 @@ class _Peer:
     """Kept while the peer has left. `expiring` names an offer that the next review ends."""
 
     links: PeerLinks
+    ledger: Ledger = field(default_factory=Ledger)
     expiring: int | None = None
     offered_s: float = 0.0
     rewinds: int = 0
@@ -140,17 +138,23 @@ class Baselines:
             log.warning("baseline.unreadable", error=str(error))
 
     async def review(self) -> None:
-        """Drop old baselines and offers, and renew a posted one; called at every interval."""
+        """Drop old baselines, renew a posted one, and make automatic ones; at every interval."""
+        by_peer: dict[str, list[OutboundSettings]] = defaultdict(list)
+        for sender in self._senders:
+            by_peer[sender.status.peer].append(sender)
         async with self._making:
             self._expire()
-            peers = {sender.status.peer: self._peer(sender) for sender in self._senders}
-            for peer in peers.values():
-                self._review(peer)
+            for senders in by_peer.values():
+                self._review_offers(self._peer(senders[0]))
+            if self._settings.is_automatic:
+                with self._retries.occasion():  # the next interval tries again
+                    for senders in by_peer.values():
+                        await self._make_if_it_pays(senders)
             if self._posted is not None:
                 await self._append([self._posted])  # outlives the topic's retention
 
     async def make(self) -> dict[str, Any]:
-        """Make a baseline now and send it to every peer that lacks it."""
+        """Make a baseline now and send it to every peer that lacks it, whether it pays or not."""
         async with self._making:
             if (posted := self._posted) is not None:
                 return {"baseline": (posted.key or b"").hex()}
@@ -177,7 +181,7 @@ class Baselines:
         return {"baseline": key.hex(), "id": baseline_id, "bytes": len(content)}
 
     async def withdraw(self) -> None:
-        """Stop using a posted baseline; raises LogError."""
+        """Go back from a posted baseline to trained ones; raises LogError."""
         async with self._making:
             if (posted := self._posted) is not None:
                 await self._log.append(topics.BASELINES, 0, [NewRecord(posted.key, None)])
@@ -217,13 +221,35 @@ class Baselines:
         peer.rewinds = rewinds
         return peer
 
-    def _review(self, peer: _Peer) -> None:
+    def _review_offers(self, peer: _Peer) -> None:
         links = peer.links
         if time.monotonic() > peer.offered_s + _KEPT_S:
             links.taken = 0
         peer.withdraw(peer.expiring)  # its records may be erased before the link has room
         peer.expiring = links.baseline[0] if links.baseline else None
         self._offer_posted(peer)
+
+    async def _make_if_it_pays(self, senders: Sequence[OutboundSettings]) -> None:
+        peer = self._peer(senders[0])
+        links = peer.links
+        peer.ledger.observe(_use(senders))
+        linked = [sender for sender in senders if sender.status.state == "up"]
+        if self._posted or links.baseline or not linked or not peer.ledger.is_worth_a_trial:
+            return
+        records = await self._sample(await self._log.end_offsets(topics.STATE))
+        held = self.directory.content(links.taken)
+        content = await asyncio.to_thread(
+            peer.ledger.choose, records, _mode(linked), held, self._settings.size_bytes, len(linked)
+        )
+        if content == held or self._posted is not None:  # another node may have posted meanwhile
+            return
+        if not content:
+            links.taken = 0
+            return
+        self._ends = {}
+        await self._keep(content)
+        await self._offer_newest([peer])
+        peer.expiring = self._chain.newest.name
 
     async def _make(self) -> None:
         ends = await self._log.end_offsets(topics.STATE)
@@ -301,6 +327,21 @@ class Baselines:
     async def _append(self, records: list[NewRecord]) -> None:
         with in_module("encoding"), self._append_retries.occasion():  # the next one replaces it
             await self._log.append(topics.BASELINES, 0, records)
+
+
+def _restarts(status: SenderStatus) -> int:
+    with_state = min(status.sessions, status.flows[topics.STATE].key_units)
+    return max(0, with_state - status.resumed_sessions - 1)
+
+
+def _use(senders: Sequence[OutboundSettings]) -> LinkUse:
+    statuses = [sender.status for sender in senders]
+    return LinkUse(
+        sum(map(_restarts, statuses)),
+        sum(status.units for status in statuses),
+        sum(status.raw_bytes for status in statuses),
+        sum(status.encoded_bytes for status in statuses),
+    )
 
 
 def _mode(senders: Sequence[OutboundSettings]) -> Mode:

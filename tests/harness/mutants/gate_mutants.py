@@ -88,14 +88,14 @@ UNGATED: Final = {
         "streams.links.io.baselines:Baselines._sample",
         " and self._residency.is_free(record)",
         "",
-    ): ("simulation/test_trained_baselines.py", "test_nothing_restricted_is_trained_on"),
+    ): ("simulation/test_automatic_baselines.py", "test_nothing_restricted_is_trained_on"),
     Mutant(
         "gate: a baseline from before a rule",
         "streams.links.io.baselines:Baselines._on_restrictions",
         "self._is_outdated = True",
         "return",
     ): (
-        "simulation/test_trained_baselines.py",
+        "simulation/test_automatic_baselines.py",
         "test_one_that_was_trained_before_a_stricter_rule_is_not_sent",
     ),
     Mutant(

@@ -3,7 +3,11 @@
 import contextlib
 import json
 
+import pytest
+from click.testing import CliRunner
+
 from connectors.log import NewRecord
+from dwcp.cli import main
 from schemas.registry import decode_event
 from streams import topics
 from streams.links.io.baselines import Baselines
@@ -91,3 +95,27 @@ async def test_garbage_in_the_topic_is_named_and_skipped() -> None:
 
     assert again.to_json()["held"] == []
     assert json.dumps(again.to_json())
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [("dwcp: {baseline_interval: 5m}", True), ("baselines: {interval_s: 300}", False)],
+)
+def test_a_worker_follows_a_shown_file_that_a_variable_names(text, expected, tmp_path, monkeypatch):
+    path = tmp_path / "eu.yaml"
+    path.write_text(f"region: eu\n{text}")
+    path.write_text(CliRunner().invoke(main, ["config", "show", str(path)]).stdout)
+    started = []
+
+    async def start_node(config):
+        started.append(config)
+
+    monkeypatch.setattr("dwcp.cli.start._node_until_signal", start_node)
+    monkeypatch.setattr("dwcp.cli.start.start_logs", lambda **_: None)
+    variables = {"DWCP_START_CONFIG": str(path), "DWCP_START_BOOTSTRAP": "127.0.0.1:19092"}
+
+    CliRunner().invoke(main, ["start", "--worker-index=1"], env=variables)
+
+    (worker,) = started
+    assert (worker.node, worker.kafka.bootstrap) == ("eu-1-w1", "127.0.0.1:19092")
+    assert worker.has_automatic_baselines == expected

@@ -1,26 +1,102 @@
-"""A trained baseline holds nothing that a peer may not see, and does not stay for long."""
+"""A peer gets a baseline unasked only where that saves bytes."""
 
 import asyncio
+import random
 import time
 from unittest.mock import patch
 
 import pytest
 
-from connectors.log import LogRecord
-from streams.links.baselines import train_for
+from benchmarks.hde.baselines import compare, fleet_records
+from streams import topics
+from streams.links.baseline_choice import Ledger, LinkUse, train_for
 from streams.security.gate import Restrictions
 from tests.harness.waiting import until
 from tests.harness.web_node import put, web_world
 from transport.hde.flow import FlowSettings
 
+KEYED, WINDOW = FlowSettings().keyed_modes[0], FlowSettings().modes[0]
+SIZE_BYTES = 100 << 10
 
-def test_headers_stay_out_of_a_baseline():
-    record = LogRecord(0, 0, b"vm-1", b'{"owner":"anyone"}', (("original", b"not-for-peers"),))
 
-    baseline = train_for(FlowSettings().keyed_modes[0], [record], 100 << 10)
+@pytest.fixture(scope="module")
+def records():
+    return fleet_records(100, 6_000)
 
-    assert b"anyone" in baseline
-    assert b"not-for-peers" not in baseline
+
+def ledger_after(restarts):
+    ledger = Ledger()
+    ledger.observe(LinkUse(restarts, units=1_000, raw_bytes=10**8, encoded_bytes=10**7))
+    return ledger
+
+
+@pytest.mark.parametrize(
+    ("link", "baselines", "percent_max"),
+    [("steady", 0, 0), ("restarts", 1, -0.5), ("restarts until a baseline is sent", 1, 1)],
+)
+async def test_they_never_cost_one_per_cent(records, link, baselines, percent_max):
+    outcome = await compare(records, 100, link)
+
+    assert outcome.baselines == baselines
+    assert outcome.extra_percent <= percent_max
+    assert outcome.peak_percent <= 1
+
+
+@pytest.mark.parametrize("mode", [KEYED, WINDOW], ids=str)
+def test_one_that_still_serves_is_not_replaced(records, mode):
+    first = ledger_after(10).choose(records[:800], mode, b"", SIZE_BYTES, 1)
+
+    assert first
+    assert ledger_after(10).choose(records[800:1_600], mode, first, SIZE_BYTES, 1) == first
+
+
+def test_unrelated_records_get_none_and_rarer_trials(records):
+    dice, ledger = random.Random(1), ledger_after(10)
+    noise = [record._replace(key=None, value=dice.randbytes(500)) for record in records[:200]]
+
+    assert ledger.choose(noise, KEYED, b"an outdated baseline", SIZE_BYTES, 1) == b""
+    assert not ledger.is_worth_a_trial
+
+
+def test_headers_stay_out_of_a_baseline(records):
+    record = records[0]._replace(headers=(("original", b"not-for-peers"),))
+
+    assert b"not-for-peers" not in train_for(KEYED, [record], SIZE_BYTES)
+
+
+@pytest.mark.parametrize(
+    ("sections", "expected"),
+    [
+        ({"dwcp": {"compression": {"baseline_interval": "2s"}}}, 1),
+        ({"preset": "production", "baselines": {"interval_s": 2}}, 0),
+    ],
+    ids=["NovaCron's key", "our own keys"],
+)
+async def test_a_peer_that_keeps_restarting_gets_one_if_the_file_asks(sections, expected):
+    async with web_world(["east", "west"]) as world:
+        east, west = world
+        east.configure(**sections)
+        await world.start()
+        texts = [world.dice.randbytes(400).hex() for _ in range(4)]
+        (sender,) = east.node.module("links").senders.senders
+        sender.status.encoded_bytes += 10**6  # an earlier day's traffic
+
+        async def made_after_writes():
+            for number in range(16):
+                await east.node.write(put(f"vm-{number % 4}", {"text": texts[number % 4]}))
+            await asyncio.sleep(5)
+            return (await east.node.read("/status"))["baselines"]["made"]
+
+        made = [await made_after_writes()]
+        for _ in range(5):
+            await west.restart()
+            await until(lambda: sender.status.sessions > len(made), 60, "a new session")
+            made.append(await made_after_writes())
+
+    flow = sender.status.flows[topics.STATE]
+    assert (made[0], made[1], made[-1]) == (0, 0, expected)
+    assert bool(flow.baseline_units) == bool(expected)
+    assert not flow.nacks
 
 
 async def test_both_ends_forget_a_trained_one_after_a_day():
