@@ -123,6 +123,9 @@ def diff(
     names = (name, str(path))
     before, after = flat_settings(theirs), flat_settings(ours)
     differ = {name: [before[name], after[name]] for name in before if before[name] != after[name]}
+    if theirs.has_automatic_baselines != ours.has_automatic_baselines:
+        are_automatic = [theirs.has_automatic_baselines, ours.has_automatic_baselines]
+        differ["dwcp.compression.enable_dictionary"] = are_automatic
     wrong = [one for one in SHARED if other is not None and one in differ]
     unequal = _unequal_restrictions(ours, theirs) if other is not None or url is not None else []
     if as_json:
