@@ -83,7 +83,7 @@ func TestAMessageWithoutStateLeavesTheVM(t *testing.T) {
 	running := vmInfo{"running", 1<<62 + 1}
 	equal(t, nova.emit(ctx, "west", vmEvent{"kept", running, time.Now()}), nil)
 	for _, message := range []StateSyncMessage{
-		{Type: StateMessageTypeSynchronization},
+		{Type: StateMessageTypeRequest},
 		{Type: StateMessageTypeUpdate, StateData: (*vmInfo)(nil)},
 		{Type: StateMessageTypeAcknowledgment, StateData: "thanks"},
 	} {
@@ -101,6 +101,12 @@ func TestAMessageWithoutStateLeavesTheVM(t *testing.T) {
 		found = append(found, must(entity, err).ID)
 	}
 	equal(t, fmt.Sprint(found), "[vms/kept]")
+}
+
+func TestAMessageWithoutATypeKeepsItsState(t *testing.T) {
+	nova := components{adapter: adapterIn(t, "east", "unused", novacron.Options{})}
+	equal(t, nova.send(t.Context(), &StateSyncMessage{TargetCluster: "west", VMID: "untyped", StateData: vmInfo{State: "paused"}}), nil)
+	equal(t, vmInWest(t, "untyped").State, "paused")
 }
 
 func TestTheLaterEventWins(t *testing.T) {
