@@ -310,7 +310,7 @@ ARE_BASELINES_AUTOMATIC = {
 def test_only_novacrons_keys_make_baselines_automatic(text, expected, tmp_path):
     written, shown = tmp_path / "written.yaml", tmp_path / "shown.yaml"
     written.write_text(f"region: eu\n{text}")
-    shown.write_text(load_config(written).model_dump_json())
+    shown.write_text(load_config(written).model_dump_json(exclude_defaults=True))
     worker = worker_config(load_config(written, bootstrap="127.0.0.1:19093"), 1)
 
     assert worker.has_automatic_baselines == expected
