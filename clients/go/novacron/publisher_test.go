@@ -91,7 +91,7 @@ func eventually[T comparable](t *testing.T, get func() T, want T) {
 	equal(t, get(), want)
 }
 
-func listIn(t *testing.T, region, prefix string) map[string]string {
+func statesIn(t *testing.T, region, prefix string) map[string]string {
 	states := map[string]string{}
 	for entity, err := range clientIn(region).Query(t.Context(), dwcp.Filter{Prefix: prefix}, dwcp.QueryOptions{}) {
 		state, _ := novacron.StateOf(must(entity, err))
@@ -102,7 +102,7 @@ func listIn(t *testing.T, region, prefix string) map[string]string {
 
 func expectInWest(t *testing.T, prefix, want string) {
 	t.Helper()
-	eventually(t, func() string { return fmt.Sprint(listIn(t, "west", prefix)) }, "map["+want+"]")
+	eventually(t, func() string { return fmt.Sprint(statesIn(t, "west", prefix)) }, "map["+want+"]")
 }
 
 func putInEast(t *testing.T, id string) {
@@ -126,7 +126,7 @@ func TestTheGuidesListenerFollowsAMoveBetweenClusters(t *testing.T) {
 		t.Helper()
 		for _, region := range []string{"east", "west"} {
 			eventually(t, func() (shown string) {
-				states := listIn(t, region, "moved/")
+				states := statesIn(t, region, "moved/")
 				for _, cluster := range []string{"east", "west"} {
 					var state vmState
 					if json.Unmarshal([]byte(states[cluster+"/vm-1"]), &state) == nil {
@@ -174,11 +174,11 @@ func TestLeftoversAreFoundBeyondTheFirstPage(t *testing.T) {
 	body := strings.NewReader(string(must(json.Marshal(map[string]any{"changes": changes}))))
 	must(http.Post(clientIn("east").URL+"/state", "application/json", body)).Body.Close()
 	putInEast(t, config.Prefix+"z")
-	count := func() int { return len(listIn(t, "east", config.Prefix)) }
+	count := func() int { return len(statesIn(t, "east", config.Prefix)) }
 	eventually(t, count, 1001)
 	publish(t, config, nil, nil)
 	eventually(t, count, 1000)
-	equal(t, len(listIn(t, "east", config.Prefix+"z")), 0)
+	equal(t, len(statesIn(t, "east", config.Prefix+"z")), 0)
 }
 
 func TestOddIDsArePublishedAndRemovedAfterARestart(t *testing.T) {
@@ -193,8 +193,10 @@ func TestAStateThatCannotBeStoredHoldsUpNoOther(t *testing.T) {
 	p := publish(t, hourly(t), nil, map[string]any{"bad": 1})
 	expectInWest(t, p.prefix, "bad:1")
 	p.set(map[string]any{"bad": math.NaN(), strings.Repeat("long", 300): 2, "good": 3})
-	expectInWest(t, p.prefix, "bad:1 good:3")
 	eventually(t, func() bool { return strings.Contains(fmt.Sprint(p.failure()), "2 of the entities") }, true)
+	expectInWest(t, p.prefix+"good", ":3")
+	p.set(map[string]any{"bad": math.NaN(), "good": 4})
+	expectInWest(t, p.prefix, "bad:1 good:4")
 }
 
 func TestAnOutageIsMadeUpForWithoutAnotherEvent(t *testing.T) {
@@ -273,7 +275,7 @@ func TestListingsCorrectWhatNoEventHasToldAndRewriteNothingElse(t *testing.T) {
 	config.Interval = 100 * time.Millisecond
 	steady := map[string]any{"started_at": nil, "tags": map[string]any{}, "bytes": 1<<62 + 1, "usage": 0.5, "name": "<ü>"}
 	p := publish(t, config, nil, map[string]any{"steady": steady})
-	eventually(t, func() int { return len(listIn(t, "west", p.prefix)) }, 1)
+	eventually(t, func() int { return len(statesIn(t, "west", p.prefix)) }, 1)
 	time.Sleep(3 * config.Interval)
 	etag := func() string {
 		return must(clientIn("east").Get(t.Context(), p.prefix+"steady", dwcp.ReadOptions{})).ETag
