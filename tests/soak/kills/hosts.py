@@ -11,6 +11,7 @@ from pathlib import Path
 import click
 
 from dwcp.cli.output import console, emit_json, json_option
+from tests.harness.host_clients import LEASE_S
 from tests.harness.hosts import Plan, run
 from tests.soak.kills.outages import table
 
@@ -24,9 +25,12 @@ from tests.soak.kills.outages import table
 )
 @click.option("--entities", type=click.IntRange(0), default=0, help="Table: load so many first.")
 @click.option("--hold-s", type=click.IntRange(1, 240), help="Table: the least length of a fault.")
+@click.option(
+    "--lease-s", type=click.IntRange(3, 300), help=f"Table: each host's lease. [default: {LEASE_S}]"
+)
 @click.option("--folder", type=click.Path(path_type=Path), help="Keep all files here.")
 @json_option
-def main(*, hosts, kill, is_table, rows, entities, hold_s, folder, as_json):  # noqa: PLR0913
+def main(*, hosts, kill, is_table, rows, entities, hold_s, lease_s, folder, as_json):  # noqa: PLR0913
     """Restart two nodes and three brokers in turn, under a fleet behind nginx.
 
     With --table or --row, measure instead how long clients wait when one machine is lost.
@@ -37,10 +41,10 @@ def main(*, hosts, kill, is_table, rows, entities, hold_s, folder, as_json):  # 
     if is_table or rows:
         if kill:
             raise click.UsageError("--kill is not for the table: give --row node-kill")
-        plan = table.Plan(rows or table.ROWS, hosts or 20, entities, hold_s)
+        plan = table.Plan(rows or table.ROWS, hosts or 20, lease_s or LEASE_S, entities, hold_s)
         play, say = table.run, functools.partial(click.echo, err=as_json)
-    elif entities or hold_s:
-        raise click.UsageError("--entities and --hold-s need --table or --row")
+    elif entities or hold_s or lease_s:
+        raise click.UsageError("--entities, --hold-s and --lease-s need --table or --row")
     else:
         plan = Plan(hosts or 1_000, calm_s=15, has_three_brokers=True, kills=kill)
         play, say = run, console.log

@@ -9,14 +9,12 @@ from typing import NamedTuple
 from dwcp.client.http import get_json
 from streams.security.kafka_access import group_of
 from streams.topics import LOG
-from tests.harness.host_clients import LEASE_S
 from tests.harness.servers import on_server_loop
 from tests.harness.stock import TIMEOUT_S, StockKafka
 from tests.harness.waiting import pause_s, until
 from tests.soak.kills.outages.waits import Aim
 
 GRACE_S = 60  # the chart's time from SIGTERM to SIGKILL
-LOSS_S = 2 * LEASE_S // 3 + 1  # by then a holder has given up a lease that it could not renew
 
 
 class Victim(enum.Enum):
@@ -29,7 +27,12 @@ class Event(NamedTuple):
     victim: Victim
     signal: Signals
     aim: Aim
-    hold_s: float  # the least time until the victim returns
+    fixed_hold_s: float | None
+
+    def hold_s(self, lease_s):
+        """Return the least time until the victim returns."""
+        # By then a holder has given up a lease that it could not renew.
+        return self.fixed_hold_s or 2 * lease_s // 3 + 1
 
     @property
     def return_aim(self):
@@ -39,11 +42,11 @@ class Event(NamedTuple):
 
 EVENTS = {
     "node-term": Event(Victim.NODE, SIGTERM, Aim.PLANNED, 5),
-    "node-kill": Event(Victim.NODE, SIGKILL, Aim.LOST_NODE, LOSS_S),
-    "node-stop": Event(Victim.NODE, SIGSTOP, Aim.LOST_NODE, LOSS_S),
+    "node-kill": Event(Victim.NODE, SIGKILL, Aim.LOST_NODE, None),
+    "node-stop": Event(Victim.NODE, SIGSTOP, Aim.LOST_NODE, None),
     "broker-term": Event(Victim.BROKER, SIGTERM, Aim.LOST_BROKER, 5),
-    "broker-kill": Event(Victim.BROKER, SIGKILL, Aim.LOST_BROKER, LOSS_S),
-    "broker-stop": Event(Victim.BROKER, SIGSTOP, Aim.LOST_BROKER, LOSS_S),
+    "broker-kill": Event(Victim.BROKER, SIGKILL, Aim.LOST_BROKER, None),
+    "broker-stop": Event(Victim.BROKER, SIGSTOP, Aim.LOST_BROKER, None),
     "no-kafka": Event(Victim.ALL_BROKERS, SIGSTOP, Aim.NO_KAFKA, 120),
 }
 

@@ -11,7 +11,6 @@ from collections import Counter
 from dwcp_client import Client, DwcpError, LogEntry
 
 from schemas.partitioning import partition_of
-from tests.harness.host_clients import LEASE_S
 from tests.harness.memory_region import cancel
 from tests.harness.waiting import pause_s
 from tests.soak.kills.outages.waits import Probe
@@ -80,8 +79,9 @@ class Workload(contextlib.AsyncExitStack):
 class Hosts(Workload):
     """Hosts that each have a client, send heartbeats and hold a lease."""
 
-    def __init__(self, tally):
+    def __init__(self, tally, lease_s):
         super().__init__(tally)
+        self._lease_s = lease_s
         self.names, self.without_lease = set(), set()
 
     async def start(self, urls, count):
@@ -103,11 +103,11 @@ class Hosts(Workload):
             await self._call(Probe.HEARTBEAT, name, put)
 
     async def _hold_lease(self, client, name):
-        await pause_s(random.uniform(0, LEASE_S / 6))  # spreads the renewals
+        await pause_s(random.uniform(0, self._lease_s / 6))  # spreads the renewals
         while True:
             async with (
                 self._counting_errors("lease"),
-                client.keys.lock(f"hosts/{name}", holder=name, ttl_s=LEASE_S) as lock,
+                client.keys.lock(f"hosts/{name}", holder=name, ttl_s=self._lease_s) as lock,
             ):
                 self.without_lease.remove(name)
                 await lock.lost.wait()

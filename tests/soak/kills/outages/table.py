@@ -41,6 +41,7 @@ KAFKA_SETTINGS = {
 class Plan:
     rows: tuple[str, ...]
     hosts: int
+    lease_s: int
     entities: int
     hold_s: float | None  # replaces each event's own
 
@@ -73,6 +74,7 @@ class Row:
 @dataclass
 class Report:
     hosts: int
+    lease_s: int
     entities: int
     rows: list[Row] = field(default_factory=list)
     unrecovered: list[str] = field(default_factory=list)  # ends the run, without the audit
@@ -113,11 +115,11 @@ class Table:
     def __init__(self, region, peer, plan, say):
         self._region, self._peer, self._plan, self._say = region, peer, plan, say
         self._machines = Machines(region)
-        self._report = Report(plan.hosts, plan.entities)
+        self._report = Report(plan.hosts, plan.lease_s, plan.entities)
         tally, audit = self._tally, self._audit = Tally(), Audit()
         self._direct = Service("direct", tally, audit)  # asks the victim first
         self._indirect = Service("indirect", tally, audit)  # asks the node that forwards to it
-        self._plain, self._hosts = PlainWriter(tally), Hosts(tally)
+        self._plain, self._hosts = PlainWriter(tally), Hosts(tally, plan.lease_s)
         self._stock = StockClients(tally, audit)
 
     async def play(self):
@@ -156,7 +158,7 @@ class Table:
         await self._recover()
         is_total = event.victim is Victim.ALL_BROKERS  # nothing can recover before the return
         async with self._row(name, event.aim, victims):
-            hold_s = self._plan.hold_s or event.hold_s
+            hold_s = self._plan.hold_s or event.hold_s(self._plan.lease_s)
             self._machines.strike(victims, event.signal)
             self._hurry()
             await asyncio.gather(
