@@ -37,6 +37,7 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks.state_rates.fleet import Fleet, Shape
+from benchmarks.state_rates.meter import peak_mib
 from benchmarks.state_rates.regions import environment_of, state_config_of
 from benchmarks.state_rates.stock import produce, stock_producer
 from connectors.embedded.broker import KafkaBroker
@@ -111,7 +112,7 @@ async def row(entities: int, rounds: int, options: argparse.Namespace) -> dict[s
                         )
                     else:
                         written_bytes = await write(broker.bootstrap, node.url, entities, rounds)
-                    writing_mib = _peak_mib(node.process.pid)
+                    writing_mib = peak_mib(node.process.pid)
                 finally:
                     await node.stop()
                 stored_bytes = _stored_bytes(broker)
@@ -132,14 +133,6 @@ async def row(entities: int, rounds: int, options: argparse.Namespace) -> dict[s
         "restart_s_min": min(one["ready_s"] for one in again),
         "restart_s_max": max(one["ready_s"] for one in again),
     }
-
-
-def _peak_mib(pid: int) -> float:
-    """Return the most resident memory that a process has had; without /proc, what it has now."""
-    status = Path(f"/proc/{pid}/status")
-    if not status.exists():
-        return round(psutil.Process(pid).memory_info().rss / (1 << 20), 1)
-    return round(int(status.read_text().partition("VmHWM:")[2].split()[0]) / 1_024, 1)
 
 
 def _sizing(rows: list[dict[str, Any]]) -> str:
@@ -244,7 +237,7 @@ async def start_and_stop(node: NodeProcess, config: dict[str, Any]) -> dict[str,
         status = await get_json(node.url, "/status")
         await _until(node.url, _has_published)
         settled_cpu_s, settled_mib = sum(process.cpu_times()[:2]), process.memory_info().rss / 2**20
-        peak_mib = _peak_mib(process.pid)
+        starting_mib = peak_mib(process.pid)
     finally:
         await node.stop()
     return {
@@ -254,7 +247,7 @@ async def start_and_stop(node: NodeProcess, config: dict[str, Any]) -> dict[str,
         "resident_mib": round(resident / (1 << 20), 1),
         "settled_cpu_s": round(settled_cpu_s, 3),
         "settled_mib": round(settled_mib, 1),
-        "peak_mib": peak_mib,
+        "peak_mib": starting_mib,
         "records_replayed": status["restored"]["records_replayed"],
         "entities": status["entities"],
     }

@@ -16,6 +16,8 @@ It exits with 1 if a region or its merged topic differs from what was written.
 `live` is a lone node with a live query for each of 1,000 hosts, beside the same node with one.
 
 `producers` is the CPU that `StateProducer` takes for a put, beside librdkafka's.
+
+`sizing` is the memory, CPU and disk that those two regions need for a fleet, by `--nodes`.
 """
 
 import argparse
@@ -26,7 +28,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmarks.state_rates import kinds, live_queries, producers, queries
+from benchmarks.state_rates import kinds, live_queries, producers, queries, sizing
 from benchmarks.state_rates.aims import judge, judge_everyday, judge_tables
 from benchmarks.state_rates.everyday import Load
 from benchmarks.state_rates.fleet import Shape
@@ -42,6 +44,7 @@ DEFAULTS: dict[str, dict[str, Any]] = {
     "queries": {"changes": 20_000, "rounds": 3, "fleets": [1_000_000]},
     "live": {"changes": 3_000, "rounds": 3, "fleets": [20_000]},
     "producers": {"changes": 40_000, "rounds": 3, "fleets": [20_000]},
+    "sizing": {"fleets": [200_000], "partitions": [12]},
 }
 
 
@@ -50,6 +53,21 @@ def main() -> None:
     parser = _parser()
     parser.set_defaults(**DEFAULTS[parser.parse_args().part])
     options = parser.parse_args()
+    report = _measure(parser, options)
+    if options.json:
+        sys.stdout.write(json.dumps(report) + "\n")
+    checked = (
+        *report["rows"],
+        *report.get("one_node_rows", ()),
+        *report.get("everyday_checks", ()),
+        *report.get("table_costs", ()),
+        *report.get("table_loads", ()),
+    )
+    if any(row.get("wrong") for row in checked):
+        sys.exit(1)
+
+
+def _measure(parser: argparse.ArgumentParser, options: argparse.Namespace) -> dict[str, Any]:
     report = {"machine": machine(kafka=KAFKA_VERSION), "changes": options.changes}
     if options.part == "kinds":
         report |= kinds.run(options.changes, options.rounds, options.delays)
@@ -63,11 +81,13 @@ def main() -> None:
         report |= asyncio.run(live_queries.run(size, options.changes, options.rounds))
     elif options.part == "producers":
         report |= asyncio.run(producers.run(options.fleets[-1], options.changes, options.rounds))
+    elif options.nodes > options.partitions[0]:
+        parser.error(f"--nodes {options.nodes}: give each a partition, with --partitions")
+    elif options.part == "sizing":
+        report |= asyncio.run(sizing.run(options.fleets[-1], options.nodes, options.partitions[0]))
     else:
         options.everyday_partitions = options.partitions
         options.partitions = options.partitions[0]
-        if options.nodes > options.partitions:
-            parser.error(f"--nodes {options.nodes}: give each a partition, with --partitions")
         options.everyday = Load(options.rates, options.writers, options.seconds, options.medians_of)
         plan = Plan(**{name: getattr(options, name) for name in Plan._fields})
         report |= asyncio.run(run_plan(plan))
@@ -75,17 +95,7 @@ def main() -> None:
         report["aims"] += judge_everyday(report["steady"], report["writers"])
         report["aims"] += judge_tables(report["table_costs"], report["table_loads"])
         show(report)
-    if options.json:
-        sys.stdout.write(json.dumps(report) + "\n")
-    checked = (
-        *report["rows"],
-        *report.get("one_node_rows", ()),
-        *report.get("everyday_checks", ()),
-        *report.get("table_costs", ()),
-        *report.get("table_loads", ()),
-    )
-    if any(row.get("wrong") for row in checked):
-        sys.exit(1)
+    return report
 
 
 def _parser() -> argparse.ArgumentParser:

@@ -7,7 +7,7 @@ NICs, and three numbers that differ in every change.
 import enum
 import random
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
 import orjson
@@ -90,6 +90,11 @@ class Fleet:
             change = self._change(vm, "patch", None, [dict(set_field("/host", host))])
             messages.append(Message(vm.encode(), encode_event("StateChange", change)))
         return messages
+
+    def heartbeats(self, vms: Sequence[str], ttl_s: int) -> list[Message]:
+        """Give each VM a lifetime."""
+        self.change_count += len(vms)
+        return [Message(vm.encode(), orjson.dumps({"entity": vm, "ttl_s": ttl_s})) for vm in vms]
 
     def move(self, vm: str) -> str:
         """Draw a VM's next numbers, and return its document."""

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import time
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import Final, NamedTuple
 
 import psutil
@@ -71,6 +72,14 @@ class Meter:
             for address, port, pid, count in _SOCKET.findall(listing)
             if pid in pids and port in self._broker_ports
         }
+
+
+def peak_mib(pid: int) -> float:
+    """Return the most resident memory that a process has had; without /proc, what it has now."""
+    status = Path(f"/proc/{pid}/status")
+    if not status.exists():
+        return round(psutil.Process(pid).memory_info().rss / (1 << 20), 1)
+    return round(int(status.read_text().partition("VmHWM:")[2].split()[0]) / 1_024, 1)
 
 
 def _cpu_s(process: psutil.Process) -> float:
