@@ -84,7 +84,8 @@ def _measure(parser: argparse.ArgumentParser, options: argparse.Namespace) -> di
     elif options.nodes > options.partitions[0]:
         parser.error(f"--nodes {options.nodes}: give each a partition, with --partitions")
     elif options.part == "sizing":
-        report |= asyncio.run(sizing.run(options.fleets[-1], options.nodes, options.partitions[0]))
+        counts = options.fleets[-1], options.nodes, options.partitions[0]
+        report |= asyncio.run(sizing.run(*counts, has_patches=Shape.PATCH in options.shapes))
     else:
         options.everyday_partitions = options.partitions
         options.partitions = options.partitions[0]

@@ -1,7 +1,8 @@
 """What a linked region needs for a fleet: its nodes' memory and CPU, and its Kafka's disk.
 
 The regions idle first. Then every VM gets a document, a patched field with a counter, and a
-lifetime, in turn. Each figure is taken after the next snapshot, which takes memory and disk too.
+lifetime, in turn; with `--shapes put` only the document. Each figure is taken after the next
+snapshot, which takes memory and disk too.
 """
 
 import asyncio
@@ -56,13 +57,16 @@ class Row(NamedTuple):
     stored_bytes: dict[str, int]
 
 
-async def run(fleet_size: int, node_count: int, partition_count: int) -> dict[str, Any]:
+async def run(
+    fleet_size: int, node_count: int, partition_count: int, *, has_patches: bool
+) -> dict[str, Any]:
     """Measure, print and return the report."""
     fleet = Fleet(fleet_size, ORIGIN, partition_count)
+    stages = [*Stage] if has_patches else [Stage.DOCUMENT]
     async with two_regions(node_count, partition_count, None) as regions:
         idle_mb = await _idle_mb_per_day(regions.origin)
         empty_mib = _peaks_mib(regions)
-        rows = [await _measure(regions, fleet, stage, empty_mib) for stage in Stage]
+        rows = [await _measure(regions, fleet, stage, empty_mib) for stage in stages]
         wrong = await asyncio.to_thread(regions.wrong_counts, fleet)
     console.print(_table(rows, fleet_size, partition_count))
     console.print(f"an idle region writes {sum(idle_mb.values())} MB a day: {_listed(idle_mb)}")

@@ -45,7 +45,7 @@ class ForecastConfig(Section):
 
 
 class MemoryConfig(Section):
-    """How much memory a node may take; see docs/reference/limits.md."""
+    """How much memory a node may take; see docs/sizing.md."""
 
     budget_mib: int | None = Field(
         None,
