@@ -96,6 +96,8 @@ def _effects_on_running(rule: Rule, others: Sequence[Rule], rows: Sequence[Topic
         name = row["topic"]
         if row["from"] != rule.source or not row["partitions"] or not unexcluded.matches(name):
             continue
+        if is_hidden(name, ()) and not rule.pattern.is_name:
+            continue
         if (winner := rule_for([*rivals, rule], name)) is not rule:
             if winner is not None and not rule.pattern.matches(name):
                 topics["excluded, but still mirrored by another rule"].append(name)
