@@ -1,8 +1,8 @@
 """What a linked region needs for a fleet: its nodes' memory and CPU, and its Kafka's disk.
 
 The regions idle first. Then every VM gets a document, a patched field with a counter, and a
-lifetime, in turn; with `--shapes put` only the document. Each figure is taken after the next
-snapshot, which takes memory and disk too.
+lifetime, in turn; with `--shapes put` only the document. Memory and disk are read one snapshot
+interval after the writes.
 """
 
 import asyncio
