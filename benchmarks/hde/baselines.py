@@ -107,7 +107,7 @@ async def compare(records: Sequence[LogRecord], unit_changes: int, link: str) ->
     status = SenderStatus("west", "", state="up", sessions=1)
     sender = OutboundSettings(_no_identity, LinkSettings(), (), status)
     settings = BaselineSettings(is_automatic=True)
-    baselines = Baselines("east", "east-1", log, [sender], settings, Residency())
+    baselines = Baselines("east", "east-1", log, [sender], settings, Residency(), dict)
     ours, rival = _encoder(), _encoder()
     transfer_bytes = rival_bytes = 0
     percents = []

@@ -13,12 +13,13 @@ from connectors.retries import Retries
 from connectors.supervisor import supervised
 from dwcp.node.module import Node, Server
 from streams import topics
+from streams.erasure.io.ledger import Ledger
 from streams.links.io.baselines import Baselines, BaselineSettings
 from streams.links.io.outbound_settings import OutboundSettings
 from streams.web.baselines import add_routes
 
 
-def make_baselines(node: Node, senders: Sequence[OutboundSettings]) -> Baselines:
+def make_baselines(node: Node, senders: Sequence[OutboundSettings], erasures: Ledger) -> Baselines:
     """Make what a node holds, and sends to the peers of `senders`."""
     config, limits = node.config, node.config.baselines
     settings = BaselineSettings(
@@ -28,7 +29,9 @@ def make_baselines(node: Node, senders: Sequence[OutboundSettings]) -> Baselines
         is_automatic=config.has_automatic_baselines,
     )
     residency = node.restrictions.residency
-    baselines = Baselines(config.region, config.node_name, node.log, senders, settings, residency)
+    baselines = Baselines(
+        config.region, config.node_name, node.log, senders, settings, residency, erasures.last_cuts
+    )
     baselines.lease = node.restrictions.lease
     return baselines
 

@@ -4,10 +4,11 @@ A node that was given an empty Kafka by mistake looks like a new region. Only a 
 two apart, by refusing it with `region_log`. Once a region has had a link, no peer has a say in its
 readiness. These notes in `dwcp.settings`, under `first-link/`, tell which is the case:
 
-``awaited``  a node has found no trace of another region here, before it opened any link
-``made``     a peer has accepted this Kafka since, and none refused it
+``awaited``    a node has found no trace of another region here, before it opened any link
+``made``       a peer has accepted this Kafka since, and none refused it
+``stateless``  the same, while no node held state; a node with state ignores it
 
-Releases before 0.8.0 write neither, so without `awaited` another region's entry in the directory
+Releases before 0.8.0 write none, so without `awaited` another region's entry in the directory
 counts as a link. With it, an entry proves nothing: it may have come before the peer's refusal.
 """
 
@@ -29,6 +30,7 @@ PREFIX: Final = "first-link/"
 ANSWER_S: Final = 5.0  # then a node is ready without the peers that have not answered
 _AWAITED: Final = "awaited"
 _MADE: Final = "made"
+_STATELESS: Final = "stateless"
 _SOON_S: Final = 0.05  # between looks while the node waits for first answers
 _LATER_S: Final = 1.0  # a refusal shows for longer, until the next attempt
 
@@ -39,6 +41,7 @@ class FirstLink:
     Args:
         members: Returns those of the node's group; none before it has joined.
         callers: Returns the incoming links.
+        has_state: Whether this node takes state partitions.
     """
 
     def __init__(
@@ -48,6 +51,8 @@ class FirstLink:
         senders: PeerSenders,
         members: Callable[[], Collection[Member]],
         callers: Callable[[], Iterable[ReceiverStatus]],
+        *,
+        has_state: bool,
     ) -> None:
         self._exchange = exchange
         self._view = view
@@ -55,6 +60,7 @@ class FirstLink:
         self._members = members
         self._callers = callers
         self._notes = view.table(PREFIX)
+        self._proofs = {_MADE} if has_state else {_MADE, _STATELESS}
         self._is_made = True  # a node without links is never loaded
         self._is_waiting = True
         self._loaded_s: float | None = None
@@ -72,7 +78,7 @@ class FirstLink:
         exchange = self._exchange
         if not self._notes and exchange.directory.entries.keys() <= {exchange.region}:
             await self._view.save({PREFIX + _AWAITED: True})
-        self._is_made = _MADE in self._notes or _AWAITED not in self._notes
+        self._is_made = self._is_noted or _AWAITED not in self._notes
 
     async def run(self) -> None:
         """Follow the peers' answers until the region has had a link, and note that."""
@@ -81,9 +87,10 @@ class FirstLink:
         while not self._is_made:
             self._look()
             await asyncio.sleep(_SOON_S if self._is_waiting else _LATER_S)
-        if _MADE not in self._notes:
+        if not self._is_noted:
+            note = _MADE if self._group_has_state() else _STATELESS
             retries = Retries("links.first_not_noted", is_optional=True)
-            await retries.until_done(lambda: self._view.save({PREFIX + _MADE: True}))
+            await retries.until_done(lambda: self._view.save({PREFIX + note: True}))
 
     def problems(self, bootstrap: str) -> Iterator[Problem]:
         """Say why the node is not ready."""
@@ -103,6 +110,13 @@ class FirstLink:
             cause = "the region has had no link yet, and waits a moment for its peers"
             yield Problem(NODE, ProblemKind.NOT_READY, Severity.UNKNOWN, cause)
 
+    @property
+    def _is_noted(self) -> bool:
+        return not self._proofs.isdisjoint(self._notes)
+
+    def _group_has_state(self) -> bool:
+        return any(STATE in member.roles for member in self._members())
+
     def _look(self) -> None:
         links = self._senders.links
         accepting = {peer for peer in links if self._accepts(links[peer])}
@@ -112,7 +126,7 @@ class FirstLink:
             self._is_waiting = self._should_wait(links.keys() - accepting - self._refusing)
         has_link = bool(accepting) or self._gets_state()
         is_undisputed = not (self._is_waiting or self._refusing)
-        self._is_made = _MADE in self._notes or (has_link and is_undisputed)
+        self._is_made = self._is_noted or (has_link and is_undisputed)
 
     def _should_wait(self, undecided: Iterable[str]) -> bool:
         """The time counts from when the partitions are loaded: only then does HELLO name a log."""
@@ -126,13 +140,11 @@ class FirstLink:
 
     def _accepts(self, links: PeerLinks) -> bool:
         """Regions with state compare their logs only in a session that shares a partition."""
-        members = self._members()
-        if not (members and links.sessions):
+        if not (self._members() and links.sessions):
             return False
-        has_state = any(STATE in member.roles for member in members)
         is_peer_stateless = bool(links.nodes) and not any(node.partitions for node in links.nodes)
         shares_partitions = any(session.reached.partitions for session in links.sessions)
-        return shares_partitions or is_peer_stateless or not has_state
+        return shares_partitions or is_peer_stateless or not self._group_has_state()
 
     def _gets_state(self) -> bool:
         """For a region that can only be dialled. Under residency rules, any Kafka gets records."""

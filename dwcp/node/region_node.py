@@ -187,6 +187,7 @@ class RegionNode:
         enabled = modules_on(self._config)
         problems = [*self._reporters.collect(NODE, self._own_problems()), *memory_problems(memory)]
         if share := self._state_share():
+            self._headroom.observe(memory["used_bytes"], share.entity_count)
             problems += self._headroom.problems(memory, share)
         problems += (problem for problem in reported if enabled.get(problem.module, True))
         is_explained = any(problem.kind is ProblemKind.NOT_READY for problem in problems)

@@ -26,7 +26,7 @@ class BaselineRegion(Region):
         super().__init__(name)
         self.senders = []
         self.baselines = baselines = Baselines(
-            name, f"{name}-1", self.log, self.senders, LIMITS, Residency()
+            name, f"{name}-1", self.log, self.senders, LIMITS, Residency(), dict
         )
         self.listener_hooks = {
             "on_baseline": baselines.on_baseline,

@@ -29,7 +29,7 @@ EVERYTHING = MIRROR | {
     "serviceAccountName": "msk",
     "priorityClassName": "high",
     "commonLabels": {"team": "platform"},
-    "podLabels": {"version": 2},
+    "podLabels": {"mesh": False},
     "topologySpreadConstraints": [{"topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"}],
     "podAnnotations": {"a": "1"},
     "nodeSelector": {"a": "1"},
@@ -133,7 +133,7 @@ def test_labels_priority_and_spreading_reach_the_pods():
     assert {manifest["metadata"]["labels"]["team"] for manifest in manifests.values()} == {
         "platform"
     }
-    assert pod["metadata"]["labels"].items() >= {"team": "platform", "version": "2"}.items()
+    assert pod["metadata"]["labels"].items() >= {"team": "platform", "mesh": "false"}.items()
     assert pod["spec"]["priorityClassName"] == "high"
     (given,) = EVERYTHING["topologySpreadConstraints"]
     assert pod["spec"]["topologySpreadConstraints"] == [
@@ -240,7 +240,7 @@ def test_prometheus_gets_all_alerts_and_the_job_that_they_select():
         (MIRROR | {"alerts": {"enable": True}}, "not allowed"),
         (REGION_VALUES | {"link": {}}, "link.secret"),
         (MIRROR | {"podLabels": {"app.kubernetes.io/name": "x"}}, "selects its pods by that label"),
-        (MIRROR | {"commonLabels": {"version": 1.1}}, "commonLabels/version"),
+        (MIRROR | {"commonLabels": {"costs": 1_234_567}}, "commonLabels/costs"),
     ],
 )
 def test_values_that_cannot_work_are_refused(values, message):

@@ -11,6 +11,7 @@ from benchmarks.hde.baselines import compare, fleet_records
 from streams import topics
 from streams.links.baseline_choice import Ledger, LinkUse, train_for
 from streams.security.gate import Restrictions
+from tests.harness.erasures import erase
 from tests.harness.waiting import until
 from tests.harness.web_node import put, web_world
 from transport.hde.flow import FlowSettings
@@ -152,6 +153,20 @@ async def test_nothing_restricted_is_trained_on(sections, edges):
         name = (await baselines.make())["baseline"]
 
         assert b"Ann Example" not in baselines.directory.content(int(name or "0", 16))
+
+
+async def test_nothing_erased_is_trained_on():
+    async with web_world(["east", "west"]) as world:
+        east, _ = world
+        await world.start()
+        await east.node.write(put("patients/1", {"name": "Ann Example"}))
+        await erase(east.node, "patients/1", 30)
+        await east.node.write(put("patients/2", {"name": "Bob Example"}))
+        baselines = east.node.module("links")._baselines
+
+        content = baselines.directory.content(int((await baselines.make())["baseline"], 16))
+
+        assert (b"Ann Example" in content, b"Bob Example" in content) == (False, True)
 
 
 async def test_one_that_was_trained_before_a_stricter_rule_is_not_sent():

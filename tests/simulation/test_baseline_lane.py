@@ -61,7 +61,7 @@ class FailingLog(MemoryLog):
 async def test_a_log_that_cannot_be_read_is_tried_again(failures: tuple[LogError | None]) -> None:
     region = MemoryRegion("ams")
     log = FailingLog(region, *failures)
-    baselines = Baselines("ams", "ams-1", log, [], BaselineSettings(), Residency())
+    baselines = Baselines("ams", "ams-1", log, [], BaselineSettings(), Residency(), dict)
     record, _ = Chain("iad", "iad-1").add(b"what iad holds", 1)
     following = asyncio.ensure_future(follow(baselines, log))
     async with in_background(following):

@@ -35,9 +35,9 @@ async def east(monkeypatch):
             yield world["east"]
 
 
-async def fill(region):
+async def fill(region, count=ENTITY_COUNT):
     async with region.client() as dwcp:
-        for number in range(ENTITY_COUNT):
+        for number in range(count):
             await dwcp.put(f"vm-{number}", {"power": "on"}, type="vm")
 
 
@@ -73,3 +73,15 @@ async def test_a_node_that_has_given_partitions_away_only_needs_its_restart(east
     await east.node.stop()
     east.launch()
     assert await verdicts(east) == [("ok",)] * 3
+
+
+async def test_a_warm_up_is_not_multiplied_by_a_sudden_load(east, monkeypatch):
+    east.launch()
+    await east.launch().ready()
+    await fill(east, 6)
+    monkeypatch.setitem(globals(), "BASE_MIB", BASE_MIB + 60)
+    await verdicts(east)
+
+    await fill(east, 60)
+
+    assert [(await node.read("/status"))["problems"] for node in east.nodes] == [[], []]

@@ -57,7 +57,7 @@ async def test_failures_show_until_they_have_passed(supervisor, error):
     log, rows = Mock(append=failing, inspect_topics=failing), [BEHIND]
     outlook = MirrorOutlook("ams", log, lambda: rows)
     outlook.observe(0)
-    baselines = Baselines("ams", "ams-1", log, [], BaselineSettings(), Residency())
+    baselines = Baselines("ams", "ams-1", log, [], BaselineSettings(), Residency(), dict)
     strays = StrayGroups(Mock(region="iad"), Mock(), Mock())
 
     with supervisor.supervising(), patch.object(strays, "find", failing), capture_logs():

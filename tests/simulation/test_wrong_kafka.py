@@ -136,6 +136,18 @@ async def test_a_peer_that_never_knew_the_region_does_not_outvote_one_that_did()
             await west.stop()
 
 
+@pytest.mark.long
+async def test_a_sibling_without_state_does_not_vouch_for_it():
+    async with new_world(node_count=2) as world:
+        _, west = world
+        await link(world)
+        await move_to_empty_kafka(west)
+        await west.launch(state={"enabled": False}, mirror=ON).ready()
+        await pause_s(3)
+
+        await stays(west.launch(), is_ready=False)
+
+
 @pytest.mark.long_except("absent-0.1")
 @pytest.mark.parametrize(("peer", "most_s"), [("absent", 0.1), ("silent", ANSWER_S + 0.1)])
 async def test_a_new_region_waits_for_no_peer(peer, most_s):

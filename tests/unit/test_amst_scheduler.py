@@ -178,6 +178,18 @@ def test_bulk_data_is_sent_a_second_time_at_the_tail_only() -> None:
     assert made.take(2, 201 * MS) is first
 
 
+def test_a_stream_that_is_nearly_late_itself_takes_no_copy() -> None:
+    made = scheduler(1, 2, 3, overdue_ms=100)
+    submit(made, b"a", b"b")
+    first = taken(made, 1)
+    taken(made, 2, 10 * MS)
+
+    made.poll(100 * MS)
+
+    assert made.take(2, 100 * MS) is None
+    assert made.take(3, 100 * MS) is first
+
+
 def test_a_report_that_waited_does_not_put_off_the_copy_of_a_later_frame() -> None:
     made = scheduler(1, 2, overdue_ms=100)
     submit(made, b"a", b"b", b"c")

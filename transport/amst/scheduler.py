@@ -4,7 +4,7 @@ Invariants:
 
 - a frame is kept until it is reported, and sent again only when every stream that held it died, or
   as a copy on another stream when it is overdue, the next copy after twice the time;
-- a copy goes only from streams that deliver nothing to one that is not late itself;
+- a copy goes only from streams that deliver nothing to one that is far from late itself;
 - of what doubted streams hold, a data stream copies one frame, the control connection small ones;
 - what is reported is never sent again;
 - a flow's frames under way are bounded in bytes and in number, so the receiver's buffer is, too;
@@ -312,6 +312,8 @@ class SendScheduler:
         if (trial := self.doubt.choose_trial(stream)) is not None:
             trial.copies = max(trial.copies, len(trial.holders))
             return trial
+        if self._streams[stream].is_late(now_ns - self.overdue_ns // 2):
+            return None  # on a thin link, it only took its frame a moment after the others
         for at, piece in enumerate(self._copies):
             if piece.holders & doubted:
                 continue

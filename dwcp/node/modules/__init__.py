@@ -75,6 +75,7 @@ def _with_state_and_links(node: Node) -> list[Module]:
     from dwcp.node.modules.state import StateModule
     from dwcp.node.modules.table_rules import TableRulesModule
     from dwcp.node.modules.tables import TablesModule
+    from streams.erasure.io.ledger import Ledger
 
     config = node.config
     mirroring = placement = forecast = None
@@ -85,7 +86,8 @@ def _with_state_and_links(node: Node) -> list[Module]:
 
         mirroring = MirrorModule(node)
     mirror = mirroring.mirror if mirroring else None
-    links = LinksModule(node, state, move.mover, mirror)
+    erasures = Ledger(config.region, node.settings)
+    links = LinksModule(node, state, move.mover, mirror, erasures)
     if config.placement.enabled:
         from dwcp.node.modules.placement import PlacementModule
 
@@ -96,7 +98,9 @@ def _with_state_and_links(node: Node) -> list[Module]:
         forecast = ForecastModule(node, links)
     services = ServicesModule(node, state, links.exchange, consensus.keys, mirror)
     rules = TableRulesModule(node, state, tables.tables, links.exchange)
-    erasure = ErasureModule(node, state, links.exchange, services, consensus.keys, mirror, rules)
+    erasure = ErasureModule(
+        node, state, links.exchange, services, consensus.keys, mirror, rules, erasures
+    )
     # What links carry stops after they do, and the mirror hands over before state does.
     modules = (
         state,
@@ -110,6 +114,6 @@ def _with_state_and_links(node: Node) -> list[Module]:
         erasure,
         mirroring,
         consensus,
-        FailoversModule(node, mirror, erasure.ledger),
+        FailoversModule(node, mirror, erasures),
     )
     return [module for module in modules if module is not None]

@@ -47,8 +47,9 @@ class ErasureModule(Module):
         region_keys: RegionKeys,
         mirror: Mirror | None,
         tables: TableRulesModule,
+        ledger: Ledger,
     ) -> None:
-        self.ledger = Ledger(node.config.region, node.settings)
+        self.ledger = ledger
         self._inputs = TableInputs(self.ledger, tables.context, tables.inputs, tables.is_copy)
         self._node = node
         self._state = state

@@ -32,6 +32,7 @@ from dwcp.node.modules.state import StateModule
 from schemas.errors import ConfigError
 from schemas.registry import Record
 from streams import topics
+from streams.erasure.io.ledger import Ledger
 from streams.federation.io.senders import PeerSenders
 from streams.federation.problems import member_problems
 from streams.links.addresses import announced_address, named_node
@@ -92,7 +93,9 @@ class LinksModule(Module):
     health_name = "links"
     topics = (topics.LINKS, topics.BASELINES)
 
-    def __init__(self, node: Node, state: StateModule, mover: Mover, mirror: Mirror | None) -> None:
+    def __init__(
+        self, node: Node, state: StateModule, mover: Mover, mirror: Mirror | None, erasures: Ledger
+    ) -> None:
         config, view = node.config, state.view
         self.regions = [config.region]
         self.forecast: Callable[[str], Capacity | None] = lambda _: None
@@ -126,7 +129,7 @@ class LinksModule(Module):
             self._gossip.digest,
             self._hear,
         )
-        self._baselines = make_baselines(node, self.senders.senders)
+        self._baselines = make_baselines(node, self.senders.senders, erasures)
         view.progress.explain_with(partial(obstacle, exchange, state.transactions))
         view.neighbour_vectors = self._neighbour_vectors
         self._gossip.is_refilling = exchange.leftovers.is_refilling
@@ -162,7 +165,12 @@ class LinksModule(Module):
         self._reach = ReachHealth(config.region)
         self._silences = Silences()
         self._first_link = FirstLink(
-            exchange, node.settings, self.senders, self._group, self._listener.status.values
+            exchange,
+            node.settings,
+            self.senders,
+            self._group,
+            self._listener.status.values,
+            has_state=config.state.enabled,
         )
 
     async def load(self) -> None:

@@ -39,6 +39,14 @@ class Ledger:
         """Return the entries of those requests that are not forgotten."""
         return [self.entries[name] for name in sorted(request_ids) if name in self.entries]
 
+    def last_cuts(self) -> dict[int, int]:
+        """Return by partition the offset from which no request has erased a write of ours."""
+        last: dict[int, int] = {}
+        for entry in self.entries.values():
+            for partition, offset in entry.report(self.region).cuts.items():
+                last[partition] = max(offset, last.get(partition, 0))
+        return last
+
     async def catch_up(self) -> None:
         """Learn all that other nodes have stored by now."""
         await self._view.catch_up()

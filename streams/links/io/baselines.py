@@ -7,7 +7,7 @@ the one before; a peer gets it whole. `baseline_choice` decides who gets one una
 import asyncio
 import time
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -84,6 +84,7 @@ class Baselines:
         senders: Whose peers get what we make.
         settings: Limits.
         residency: A baseline goes to all peers, so only unrestricted records are trained on.
+        erasure_cuts: Returns the offset in each partition before which records may be erased ones.
 
     Attributes:
         directory: What is held.
@@ -91,7 +92,7 @@ class Baselines:
         made_count: How many this node has made since it started.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913, PLR0917 - its guards are required
         self,
         region: str,
         node: str,
@@ -99,12 +100,14 @@ class Baselines:
         senders: Sequence[OutboundSettings],
         settings: BaselineSettings,
         residency: Residency,
+        erasure_cuts: Callable[[], Mapping[int, int]],
     ) -> None:
         self._region = region
         self._log = log_
         self._senders = senders
         self._settings = settings
         self._residency = residency
+        self._erasure_cuts = erasure_cuts
         self.lease = Lease()
         self._is_outdated = False  # the restrictions have changed since the chain began
         residency.listeners.append(self._on_restrictions)
@@ -263,7 +266,11 @@ class Baselines:
 
     async def _sample(self, ends: dict[int, int]) -> list[LogRecord]:
         starts = await self._log.start_offsets(topics.STATE)
-        last = {p: max(starts[p], end - _SAMPLED_RECORDS) for p, end in ends.items()}
+        cuts = self._erasure_cuts()
+        last = {
+            partition: max(starts[partition], end - _SAMPLED_RECORDS, cuts.get(partition, 0))
+            for partition, end in ends.items()
+        }
         records: list[LogRecord] = []
         added_bytes = 0
         async for _, record in records_until(self._log, topics.STATE, last, ends):

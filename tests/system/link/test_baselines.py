@@ -79,7 +79,7 @@ async def test_a_restart_knows_what_stands_in_the_topic() -> None:
     await ams.change_all(2)
     await ams.baselines.make()
     held = ams.baselines.to_json()["held"]
-    again = Baselines("ams", "ams-1", ams.log, [], LIMITS, Residency())
+    again = Baselines("ams", "ams-1", ams.log, [], LIMITS, Residency(), dict)
 
     ams.load(again)
 
@@ -90,7 +90,7 @@ async def test_a_restart_knows_what_stands_in_the_topic() -> None:
 async def test_garbage_in_the_topic_is_named_and_skipped() -> None:
     ams = await BaselineRegion("ams").start()
     await ams.log.append(topics.BASELINES, 0, [NewRecord(b"x" * 8, b"rubbish")])
-    again = Baselines("ams", "ams-1", ams.log, [], LIMITS, Residency())
+    again = Baselines("ams", "ams-1", ams.log, [], LIMITS, Residency(), dict)
     ams.load(again)
 
     assert again.to_json()["held"] == []
