@@ -209,6 +209,8 @@ class Dispatcher(Collector):
         is_authenticated = self.access is None or self.access.check(call)
         if self.site is not None:
             call.connection = self.site.enter(request, is_authenticated=is_authenticated)
+            if call.is_forwarded and not operation.is_read:
+                self.site.note_forwarded_write()
         is_unread = call.buffered_bytes > 0 and operation.body is not STREAMED
         if is_unread and not call.is_small:
             self._bodies.check_length(request, operation.body_limit)

@@ -5,8 +5,10 @@ and other nodes' short requests are served, and anything else is told to come la
 """
 
 import asyncio
+import math
 import socket
 import ssl
+import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -28,6 +30,8 @@ from transport.aio.listening import ACCEPTS_PER_TURN, Listening
 log = structlog.get_logger(__name__)
 
 IDLE_S: Final = 75.0
+_QUIET_S: Final = 1.0  # without a forwarded write: other nodes repeat one much sooner
+_DRAIN_S_MAX: Final = 3.0  # they learn from their group long before that we have left
 _HANDSHAKES_PER_TURN: Final = 4  # each takes milliseconds, for which links and leases wait
 _SPARE_FILES_FACTOR: Final = 8  # a watch without `from` has a connection to each other node
 
@@ -54,6 +58,7 @@ class BoundedSite(web.BaseSite):
         self._address = address
         self.admission = Admission(_capacity(connections_max))
         self._refused_count = 0
+        self._forwarded_write_s = -math.inf
         self._context = context
         self._connections: dict[asyncio.Protocol, Connection] = {}
         per_turn = ACCEPTS_PER_TURN if context is None else _HANDSHAKES_PER_TURN
@@ -78,7 +83,12 @@ class BoundedSite(web.BaseSite):
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._drain()
         await super().stop()
+
+    def note_forwarded_write(self) -> None:
+        """Note that another node of the region has sent a write."""
+        self._forwarded_write_s = time.monotonic()
 
     def enter(self, request: web.Request, *, is_authenticated: bool) -> Connection:
         """Return the connection of a request that begins, and admit it if it may stay."""
@@ -113,6 +123,21 @@ class BoundedSite(web.BaseSite):
         refused.add_metric(["full"], self._refused_count)
         refused.add_metric(["crowded_out"], self.admission.crowded_out_count)
         yield refused
+
+    async def _drain(self) -> None:
+        """Refuse other nodes' writes until they cease, before the runner closes idle connections.
+
+        A write that meets a closing connection has an unknown outcome, which its client would get.
+        """
+        deadline_s = time.monotonic() + _DRAIN_S_MAX
+
+        def left_s() -> float:
+            return min(self._forwarded_write_s + _QUIET_S, deadline_s) - time.monotonic()
+
+        if left_s() > 0:
+            await self._runner.shutdown()  # requests that are held go to another node at once
+        while left_s() > 0:  # noqa: ASYNC110 - each write puts the end off
+            await asyncio.sleep(left_s())
 
     def _connected(self, accepted: socket.socket, host: str) -> None:
         server = self._web_server

@@ -1,10 +1,13 @@
 """What a node answers about state when the other node of its region is older, slow or broken."""
 
+import asyncio
 import contextlib
 import json
+import time
+from functools import partial
 
 import pytest
-from aiohttp import web
+from aiohttp import ClientError, web
 
 from streams.web.server.call import FORWARDED, REGION
 from tests.harness.web_node import added_middleware, one_node, one_region, put, web_world
@@ -93,3 +96,27 @@ async def test_a_long_wait_for_other_regions_is_not_taken_for_a_dead_owner():
         _, body = await east.other(east.partition_of("a")).get("/federation/sync/a?wait_s=35")
 
     assert body["error"]["reason"] == "NotYet"
+
+
+@pytest.mark.parametrize(("writing_s", "stop_s_max"), [(0, 0.5), (1.5, 3), (60, 4)])
+async def test_a_stopping_node_answers_forwarded_writes_until_they_cease(writing_s, stop_s_max):
+    """On a connection that closes instead, the sibling could not tell whether a write was made."""
+    async with one_region(shares=SHARES) as region:
+        node = region.nodes[0]
+        forwarded = partial(node.post, "/state", put("a", {}), {FORWARDED: "sibling"})
+        await forwarded()
+        await asyncio.sleep(0.1 if writing_s else 2)
+        began_s = time.monotonic()
+        stopping = asyncio.ensure_future(node.stop())
+
+        while time.monotonic() < began_s + min(writing_s, 2.9):
+            status, _ = await forwarded()
+            assert status in (200, 503)
+            await asyncio.sleep(0.1)
+        with contextlib.suppress(ClientError):
+            while time.monotonic() < began_s + writing_s:
+                await forwarded()
+                await asyncio.sleep(0.1)
+        await stopping
+
+        assert time.monotonic() - began_s < stop_s_max
