@@ -44,6 +44,7 @@ HOSTS: Final = {
     "127.0.2.1": "a simulated node, in recorded clusters",
     "localhost": "this machine",
     "dwcp": "the name of an upstream in nginx",
+    "dr-1.dr-nodes.kafka.svc": "a pod of the Helm chart",
     "eu.example.com": "an example",
     "www.apache.org": "the licence",
     "compute.example.com": "an example",

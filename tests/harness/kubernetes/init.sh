@@ -66,7 +66,7 @@ start etcd --data-dir etcd --unsafe-no-fsync
 start kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir pki --advertise-address "$NODE" \
   --service-cluster-ip-range "$SERVICES" --token-auth-file tokens.csv --authorization-mode RBAC \
   --service-account-key-file accounts.key --service-account-signing-key-file accounts.key \
-  --service-account-issuer https://kubernetes.default.svc --kubelet-preferred-address-types InternalIP
+  --service-account-issuer "https://$host:6443" --kubelet-preferred-address-types InternalIP
 await kubectl --kubeconfig kubeconfig get --raw /readyz
 start kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 \
   --service-account-private-key-file accounts.key --flex-volume-plugin-dir /var/lib/flex
