@@ -12,6 +12,6 @@ link:
   secret: dwcp-link
   regionService: true
   podServices: true # false saves a load balancer for each pod, if no peer lists them
-resources: # for a million small entities
+resources: # for about 700,000 entities of 1 kB; see docs/sizing.md
   requests: {memory: 2Gi}
   limits: {memory: 2Gi}

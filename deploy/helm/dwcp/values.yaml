@@ -55,7 +55,7 @@ alerts:
 podDisruptionBudget:
   enabled: true
 
-# A pod must be able to hold the others' partitions too. State needs more: 2Gi for a million small entities.
+# A pod must be able to hold the others' partitions too. State needs more: see docs/sizing.md.
 resources:
   requests: {cpu: "1", memory: 1Gi}
   limits: {memory: 1Gi}
