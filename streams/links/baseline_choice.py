@@ -39,7 +39,7 @@ class LinkUse(NamedTuple):
 
 
 @dataclass(slots=True)
-class Ledger:
+class BaselineBudget:
     """What the flow to one peer has done since its last baseline, and what the next may cost."""
 
     budget_bytes: float = 0.0

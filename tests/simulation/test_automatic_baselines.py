@@ -9,7 +9,7 @@ import pytest
 
 from benchmarks.hde.baselines import compare, fleet_records
 from streams import topics
-from streams.links.baseline_choice import Ledger, LinkUse, train_for
+from streams.links.baseline_choice import BaselineBudget, LinkUse, train_for
 from streams.security.gate import Restrictions
 from tests.harness.erasures import erase
 from tests.harness.waiting import until
@@ -25,10 +25,10 @@ def records():
     return fleet_records(100, 6_000)
 
 
-def ledger_after(restarts):
-    ledger = Ledger()
-    ledger.observe(LinkUse(restarts, units=1_000, raw_bytes=10**8, encoded_bytes=10**7))
-    return ledger
+def budget_after(restarts):
+    budget = BaselineBudget()
+    budget.observe(LinkUse(restarts, units=1_000, raw_bytes=10**8, encoded_bytes=10**7))
+    return budget
 
 
 @pytest.mark.parametrize(
@@ -45,18 +45,18 @@ async def test_they_never_cost_one_per_cent(records, link, baselines, percent_ma
 
 @pytest.mark.parametrize("mode", [KEYED, WINDOW], ids=str)
 def test_one_that_still_serves_is_not_replaced(records, mode):
-    first = ledger_after(10).choose(records[:800], mode, b"", SIZE_BYTES, 1)
+    first = budget_after(10).choose(records[:800], mode, b"", SIZE_BYTES, 1)
 
     assert first
-    assert ledger_after(10).choose(records[800:1_600], mode, first, SIZE_BYTES, 1) == first
+    assert budget_after(10).choose(records[800:1_600], mode, first, SIZE_BYTES, 1) == first
 
 
 def test_unrelated_records_get_none_and_rarer_trials(records):
-    dice, ledger = random.Random(1), ledger_after(10)
+    dice, budget = random.Random(1), budget_after(10)
     noise = [record._replace(key=None, value=dice.randbytes(500)) for record in records[:200]]
 
-    assert ledger.choose(noise, KEYED, b"an outdated baseline", SIZE_BYTES, 1) == b""
-    assert not ledger.is_worth_a_trial
+    assert budget.choose(noise, KEYED, b"an outdated baseline", SIZE_BYTES, 1) == b""
+    assert not budget.is_worth_a_trial
 
 
 def test_headers_stay_out_of_a_baseline(records):

@@ -20,7 +20,7 @@ from connectors.supervisor import in_module
 from schemas.errors import BadUnitError, EventError
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
-from streams.links.baseline_choice import SAMPLED_BYTES, Ledger, LinkUse, newest, train_for
+from streams.links.baseline_choice import SAMPLED_BYTES, BaselineBudget, LinkUse, newest, train_for
 from streams.links.baselines import POSTED, Chain, Directory, name_bytes
 from streams.links.control import STATE
 from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
@@ -59,7 +59,7 @@ class _Peer:
     """Kept while the peer has left. `expiring` names an offer that the next review ends."""
 
     links: PeerLinks
-    ledger: Ledger = field(default_factory=Ledger)
+    budget: BaselineBudget = field(default_factory=BaselineBudget)
     expiring: int | None = None
     offered_s: float = 0.0
     rewinds: int = 0
@@ -235,14 +235,14 @@ class Baselines:
     async def _make_if_it_pays(self, senders: Sequence[OutboundSettings]) -> None:
         peer = self._peer(senders[0])
         links = peer.links
-        peer.ledger.observe(_use(senders))
+        peer.budget.observe(_use(senders))
         linked = [sender for sender in senders if sender.status.state == "up"]
-        if self._posted or links.baseline or not linked or not peer.ledger.is_worth_a_trial:
+        if self._posted or links.baseline or not linked or not peer.budget.is_worth_a_trial:
             return
         records = await self._sample(await self._log.end_offsets(topics.STATE))
         held = self.directory.content(links.taken)
         content = await asyncio.to_thread(
-            peer.ledger.choose, records, _mode(linked), held, self._settings.size_bytes, len(linked)
+            peer.budget.choose, records, _mode(linked), held, self._settings.size_bytes, len(linked)
         )
         if content == held or self._posted is not None:  # another node may have posted meanwhile
             return

@@ -34,7 +34,7 @@ class NoClusterError(Exception):
     """This machine cannot run the cluster; says why."""
 
 
-class Network(NamedTuple):
+class AddressRanges(NamedTuple):
     """The addresses of a cluster."""
 
     node: str
@@ -42,11 +42,11 @@ class Network(NamedTuple):
     services: str
 
 
-IPV4: Final = Network("10.244.0.1", "10.244.0.0/24", "10.96.0.0/24")
-IPV6: Final = Network("fd00:244::1", "fd00:244::/64", "fd00:96::/112")
+IPV4: Final = AddressRanges("10.244.0.1", "10.244.0.0/24", "10.96.0.0/24")
+IPV6: Final = AddressRanges("fd00:244::1", "fd00:244::/64", "fd00:96::/112")
 
 
-class Cluster(NamedTuple):
+class KubernetesCluster(NamedTuple):
     """A running cluster. Only a thread that is `inside` it can reach it."""
 
     folder: Path
@@ -106,7 +106,9 @@ def install_programs(folder: Path) -> None:
 
 
 @contextlib.contextmanager
-def a_cluster(folder: Path, programs: Path, images: Path, network: Network) -> Iterator[Cluster]:
+def a_cluster(
+    folder: Path, programs: Path, images: Path, network: AddressRanges
+) -> Iterator[KubernetesCluster]:
     """Run a cluster with the images of an archive; raises NoClusterError.
 
     Everybody must be able to read `programs`, `images` and the parent of the new `folder`.
@@ -130,7 +132,7 @@ def a_cluster(folder: Path, programs: Path, images: Path, network: Network) -> I
         )
     try:
         _start(init, folder)
-        yield Cluster(folder, programs, init.pid)
+        yield KubernetesCluster(folder, programs, init.pid)
     finally:
         with contextlib.suppress(subprocess.TimeoutExpired):
             init.communicate(timeout=30)

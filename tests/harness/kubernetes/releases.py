@@ -10,7 +10,7 @@ from connectors.embedded.settings import new_cluster_id
 from schemas.addresses import join_address
 from tests.harness.chart import CHART, TOKENS
 from tests.harness.containers.images import DOCKER, KAFKA_IMAGE, NODE_IMAGE
-from tests.harness.kubernetes.cluster import Cluster
+from tests.harness.kubernetes.cluster import KubernetesCluster
 from tests.harness.polling import eventually
 
 # All pods share the one machine's cores.
@@ -23,7 +23,7 @@ def manifest(kind: str, name: str, namespace: str = "default", **fields) -> dict
     return {"apiVersion": "v1", "kind": kind, "metadata": metadata, **fields}
 
 
-def start_kafkas(cluster: Cluster, *names: str) -> list[str]:
+def start_kafkas(cluster: KubernetesCluster, *names: str) -> list[str]:
     """Start clusters of one broker each, as docker/compose.yaml does; return their addresses."""
     compose = yaml.safe_load((DOCKER / "compose.yaml").read_text())
     addresses = []
@@ -49,7 +49,7 @@ def start_kafkas(cluster: Cluster, *names: str) -> list[str]:
     return addresses
 
 
-def service_address(cluster: Cluster, namespace: str, name: str) -> str:
+def service_address(cluster: KubernetesCluster, namespace: str, name: str) -> str:
     """Return the address of a Service's first port."""
     words = ("get", "service", name, f"--namespace={namespace}", "--output=json")
     spec = json.loads(cluster.output("kubectl", *words))["spec"]
@@ -59,7 +59,7 @@ def service_address(cluster: Cluster, namespace: str, name: str) -> str:
 class HelmRelease:
     """The release `dwcp` in a new namespace, which enforces Pod Security `restricted`."""
 
-    def __init__(self, cluster: Cluster, namespace: str, scheme: str = "http") -> None:
+    def __init__(self, cluster: KubernetesCluster, namespace: str, scheme: str = "http") -> None:
         self.cluster = cluster
         self.namespace = namespace
         self.scheme = scheme
