@@ -23,7 +23,7 @@ from dwcp.node.app_settings import app_settings, console_settings
 from dwcp.node.health.certificates import web_certificate_problems
 from dwcp.node.health.credentials import credential_problems, plain_address_problems
 from dwcp.node.health.foreign_clusters import foreign_kafka_problems
-from dwcp.node.health.headroom import Headroom, StateShare
+from dwcp.node.health.headroom import MemoryEstimate, StateShare
 from dwcp.node.health.lost_settings import LostSettings
 from dwcp.node.health.outages import outages
 from dwcp.node.health.readiness import not_ready
@@ -112,7 +112,7 @@ class RegionNode:
         self._plain_addresses = plain_address_problems(config)
         self._supervisor = Supervisor(self._fail, exit_if_out_of_memory)
         self._reporters = Reporters()
-        self._headroom = Headroom()
+        self._memory_estimate = MemoryEstimate()
 
     async def run(self, stop: asyncio.Event) -> None:
         """Run until `stop` is set.
@@ -187,8 +187,8 @@ class RegionNode:
         enabled = modules_on(self._config)
         problems = [*self._reporters.collect(NODE, self._own_problems()), *memory_problems(memory)]
         if share := self._state_share():
-            self._headroom.observe(memory["used_bytes"], share.entity_count)
-            problems += self._headroom.problems(memory, share)
+            self._memory_estimate.observe(memory["used_bytes"], share.entity_count)
+            problems += self._memory_estimate.problems(memory, share)
         problems += (problem for problem in reported if enabled.get(problem.module, True))
         is_explained = any(problem.kind is ProblemKind.NOT_READY for problem in problems)
         if not (self.is_ready or is_explained):
@@ -210,15 +210,13 @@ class RegionNode:
         yield from self._siblings.problems()
         yield from self._plain_addresses
 
-    def _used_bytes(self) -> int:
-        return memory_json(self._config.memory.budget_mib)["used_bytes"]
-
     def _state_share(self) -> StateShare | None:
         return next(filter(None, (module.state_share() for module in self._modules)), None)
 
     def _measure_memory(self) -> None:
         if share := self._state_share():
-            self._headroom.observe(self._used_bytes(), share.entity_count)
+            memory = memory_json(self._config.memory.budget_mib)
+            self._memory_estimate.observe(memory["used_bytes"], share.entity_count)
 
     async def _keep_measuring_memory(self) -> None:
         """Also after each move, because the node may give new partitions away at once."""

@@ -223,5 +223,5 @@ class FallbackStatus:
 
 
 def _to_json(status: SenderStatus | ReceiverStatus) -> dict[str, Any]:
-    found = {name: getattr(status, name) for name in status.__slots__ if name not in _NOT_IN_JSON}
-    return found | {"flows": {topic: flow.to_json() for topic, flow in status.flows.items()}}
+    fields = {name: getattr(status, name) for name in status.__slots__ if name not in _NOT_IN_JSON}
+    return fields | {"flows": {topic: flow.to_json() for topic, flow in status.flows.items()}}

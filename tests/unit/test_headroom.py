@@ -2,7 +2,7 @@
 
 import pytest
 
-from dwcp.node.health.headroom import Headroom, StateShare
+from dwcp.node.health.headroom import MemoryEstimate, StateShare
 from dwcp.node.memory import MemoryUse, memory_problems
 
 BASE_MIB = 100
@@ -15,7 +15,7 @@ def memory(used_mib, budget_mib):
 
 def after(*measurements):
     """Each is MiB and entities."""
-    headroom = Headroom()
+    headroom = MemoryEstimate()
     for used_mib, entity_count in ((BASE_MIB, 0), *measurements):
         headroom.observe(used_mib << 20, entity_count)
     return headroom

@@ -35,7 +35,7 @@ class StateShare(NamedTuple):
         return math.ceil(self.partition_count / max(self.node_count - 1, 1))
 
 
-class Headroom:
+class MemoryEstimate:
     """The estimate of one node. It must first observe the process without any entity."""
 
     def __init__(self) -> None:

@@ -105,7 +105,7 @@ def test_two_regions_link(west, east):
     assert east.pods("--selector=team=platform,tier=data") == ["dwcp-0", "dwcp-1"]
 
 
-def mistype_and_roll_back(west, loaded, name):
+def assert_survives_a_typing_error(west, loaded, name):
     """A container of the old pod restarts, and the broken pod's machine is drained."""
     west.upgrade(TODAYS_IMAGE, "--set=config.state.partiton_count=12")
     eventually(lambda: west.container("dwcp-1").get("restartCount", 0) > 1, "the broken pod")
@@ -119,7 +119,7 @@ def mistype_and_roll_back(west, loaded, name):
 
 
 def test_a_mistyped_upgrade_returns_to_the_last_release(west, loaded):
-    mistype_and_roll_back(west, loaded, f"rollback to {PREVIOUS_VERSION}")
+    assert_survives_a_typing_error(west, loaded, f"rollback to {PREVIOUS_VERSION}")
 
     assert PREVIOUS_VERSION in west.kubectl("exec", "dwcp-1", "--", "dwcp", "--version")
 
@@ -146,7 +146,7 @@ def test_a_changed_setting_applies_although_the_pods_have_new_addresses(west, ea
 
 
 def test_a_mistyped_setting_stops_only_one_pod(west, loaded):
-    mistype_and_roll_back(west, loaded, "rollback of a mistyped setting")
+    assert_survives_a_typing_error(west, loaded, "rollback of a mistyped setting")
 
 
 def test_an_update_to_the_wrong_kafka_halts(cluster, west, loaded):
