@@ -9,7 +9,8 @@ both ways, that are not other classes' data: that log, heartbeats, acknowledgeme
 
 `--compare` also runs the nodes of an earlier commit, and prints the bytes that are no data at all:
 with that load, without the keys, and idle. `--until-percent` writes a fleet of 20,000 VMs instead
-of those documents, and doubles its rate until the overhead is that low.
+of those documents, and doubles its rate until the overhead is that low. `--config` changes the
+nodes' settings.
 """
 
 import argparse
@@ -31,6 +32,7 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks.state_rates.steady import steady_fleet
+from benchmarks.wan.regions import latency_counts, median_and_p99_ms
 from connectors.embedded.jars import KAFKA_VERSION
 from connectors.kafka.log import KafkaLog
 from dwcp.client.http import get_json, post_json
@@ -58,12 +60,14 @@ class Span(NamedTuple):
         framing_bytes_per_s: Of those, what is no class's data.
         overhead_percent: Of the TCP bytes, what is not state.
         units_per_s: Of state. Each takes a TLS record, and a busy machine sends fewer.
+        visible_ms: Median and p99 from a change's write until the other region shows it.
     """
 
     sent_bytes: dict[str, int]
     link_bytes: int
     framing_bytes_per_s: float
     units_per_s: float
+    visible_ms: tuple[float, float]
     overhead_percent: float
 
 
@@ -78,6 +82,7 @@ def main() -> None:
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument("--compare", metavar="COMMIT")
     choice.add_argument("--until-percent", type=float)
+    parser.add_argument("--config", type=json.loads, default={}, help="JSON, by section")
     parser.add_argument("--plain", action="store_true", help="links without TLS")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
@@ -95,6 +100,7 @@ def main() -> None:
         console.print(f"at {rate_per_s:,} changes a second: {percent:.1f} %")
     report = {"machine": machine(kafka=KAFKA_VERSION), **vars(options), "sent_bytes": sent}
     report |= {"link_bytes": link_bytes, "overhead_percent": overhead, "by_rate": by_rate}
+    report["visible_ms"] = spans[WITH_KEYS].visible_ms
     if options.compare:
         with tempfile.TemporaryDirectory(prefix="dwcp-release-") as folder:
             release = unpack_release(options.compare, folder)
@@ -120,7 +126,7 @@ def comparison(commit: str, before: dict[str, Span], after: dict[str, Span]) -> 
 
 async def measure(options: argparse.Namespace) -> dict[str, Span]:
     """Watch the link under each load; the lighter ones only for a comparison."""
-    async with two_regions(is_plain=options.plain) as (cluster, log):
+    async with two_regions(options) as (cluster, log):
         async with steady_load(cluster.bootstraps, options.rate):
             await asyncio.sleep(WARM_UP_S)
             writing = put_keys(cluster.urls["east"], options.seconds, options.puts)
@@ -144,7 +150,7 @@ async def measure_fleet(options: argparse.Namespace) -> tuple[dict[str, Span], d
         return (await with_keys()).overhead_percent
 
     async with (
-        two_regions(is_plain=options.plain) as (cluster, log),
+        two_regions(options) as (cluster, log),
         steady_fleet(cluster) as fleet,
     ):
         async with fleet.writing(options.rate):
@@ -155,10 +161,13 @@ async def measure_fleet(options: argparse.Namespace) -> tuple[dict[str, Span], d
 
 
 @contextlib.asynccontextmanager
-async def two_regions(*, is_plain: bool) -> AsyncIterator[tuple[DemoCluster, KafkaLog]]:
+async def two_regions(options: argparse.Namespace) -> AsyncIterator[tuple[DemoCluster, KafkaLog]]:
     """Run them, and yield the first one's log too; the second mirrors its log of keys."""
     with tempfile.TemporaryDirectory(prefix="dwcp-control-") as folder:
-        cluster = DemoCluster(ClusterSettings(("east", "west"), Path(folder), is_plain=is_plain))
+        settings = ClusterSettings(
+            ("east", "west"), Path(folder), is_plain=options.plain, node_config=options.config
+        )
+        cluster = DemoCluster(settings)
         log = KafkaLog({"bootstrap_servers": cluster.bootstraps["east"]})
         try:
             await cluster.start()
@@ -180,9 +189,13 @@ async def watch(cluster: DemoCluster, log: KafkaLog, work: Awaitable[None]) -> S
         link_bytes = link.forward_bytes + link.backward_bytes
         return offset, link_bytes, status["encoded_bytes"], status["units"], time.monotonic()
 
-    before = await counters()
+    async def latencies() -> list[int]:
+        return latency_counts(await get_json(cluster.urls["west"], "/status"))
+
+    latencies_before, before = await latencies(), await counters()
     await work
     after = await counters()
+    visible_ms = median_and_p99_ms(latencies_before, await latencies())
     _, link_bytes, state_bytes, units, took_s = map(operator.sub, after, before)
     sent = await sent_by_class(log, before[0], after[0])
     # Samples cover whole seconds, which is too coarse for the state: it is most of the data.
@@ -192,6 +205,7 @@ async def watch(cluster: DemoCluster, log: KafkaLog, work: Awaitable[None]) -> S
         link_bytes,
         framing_bytes / took_s,
         units / took_s,
+        visible_ms,
         100 * (1 - state_bytes / link_bytes),
     )
 

@@ -2,9 +2,10 @@
 
     make targets ARGS="--data ../shared/data --json"
 
-Nodes run with default settings, TLS and a real Kafka each. A simple rival stands beside each figure
-that has one. The emulated WAN needs root and a C compiler; forecasts and placement need the test
-data. What cannot be measured here says why. If a measurement fails, the exit code is 1.
+Nodes run with TLS, a real Kafka each, and default settings unless a row names others. A simple
+rival stands beside each figure that has one. The emulated WAN needs root and a C compiler;
+forecasts and placement need the test data. What cannot be measured here says why. If a measurement
+fails, the exit code is 1.
 """
 
 import argparse
@@ -15,7 +16,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -27,16 +28,16 @@ from benchmarks.state_rates.fleet import BATCH_CHANGES
 from benchmarks.state_rates.steady import FLEET, steady_fleet
 from benchmarks.wan.backlog import REPEATS, state_beside_backlog
 from benchmarks.wan.emulator import EmulatedWan, LinkShape, why_missing
-from benchmarks.wan.regions import latency_counts, wan_regions
+from benchmarks.wan.regions import latency_counts, median_and_p99_ms, wan_regions
 from benchmarks.wan.transfers import Rates, fill_topic, mirror_topic, plain_tcp
 from connectors.kafka.log import KafkaLog
 from connectors.records import records_until
 from dwcp.client.http import get_json, get_text, post_json
+from dwcp.config.mirror import MirrorConfig
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from dwcp.machine import machine
 from schemas.errors import NodeError
 from streams import topics
-from streams.monitoring.histogram import Histogram
 
 REGIONS: Final = ("east", "west", "south")
 CHANGES_PER_S: Final = 200.0
@@ -45,12 +46,14 @@ CONSENSUS_OVERHEAD_MAX: Final = 5
 WARM_UP_S: Final = 15
 CUT_S: Final = 10
 RECOVERY_S_MAX: Final = 120
+UNSENT: Final = "units still waited to be sent: use a quieter machine"
 LOSS: Final = 0.001
 PATHS: Final = {
     "near": LinkShape(100, 100, LOSS),
     "far": LinkShape(100, 500, LOSS),
     "fast": LinkShape(500, 100, LOSS),
 }
+WAITS_MS: Final = ((25, 1_000), (1_000, 1_000), (2_000, 5_000))  # see `overheads`; defaults first
 
 Json = dict[str, Any]
 
@@ -130,12 +133,21 @@ def main() -> None:
         "reconnect": reconnect,
         "stall": stall,
         "keys": keys,
+        "overheads": lambda: overheads(options.seconds, options.waits_ms or WAITS_MS),
         "baselines": lambda: baselines(options.data),
         "models": lambda: models(options.data),
         "elsewhere": elsewhere,
     }
     parser.add_argument("--seconds", type=int, default=20, help="of each measurement")
     parser.add_argument("--only", action="append", choices=parts, help="may be repeated")
+    parser.add_argument(
+        "--waits-ms",
+        type=int,
+        nargs=2,
+        action="append",
+        metavar=("FLUSH", "HEARTBEAT"),
+        help="the link's settings for `overheads`; may be repeated",
+    )
     parser.add_argument("--json", action="store_true")
     options: argparse.Namespace = parser.parse_args()
     console, targets = Console(stderr=True, width=190, highlight=False), []
@@ -244,26 +256,32 @@ async def regions(seconds: int) -> list[Target]:
         await asyncio.sleep(seconds / 2)
         return _overhead(before, await _look(cluster))
 
+    async with _three_regions({}) as cluster:
+        log = KafkaLog({"bootstrap_servers": cluster.bootstraps[REGIONS[0]]})
+        async with log, steady_fleet(cluster) as fleet:
+            async with fleet.writing(CHANGES_PER_S):
+                await asyncio.sleep(WARM_UP_S)
+                start_offsets = await log.end_offsets(topics.STATE)
+                before = await _look(cluster)
+                await asyncio.sleep(seconds)
+                after = await _look(cluster)
+            targets = [*under_load(before, after, await _zstd_ratios(log, start_offsets))]
+            for index, target in enumerate(targets):
+                if target.name == "communication overhead" and target.value is not None:
+                    first = (CHANGES_PER_S, target.value)
+                    by_rate = await fleet.raise_rate(*first, OVERHEAD_MAX, overhead)
+                    targets[index] = target.at_rates(by_rate)
+            await fleet.catch_up()
+        return [*targets, *await cut_off(cluster)]
+
+
+@contextlib.asynccontextmanager
+async def _three_regions(node_config: Json) -> AsyncIterator[DemoCluster]:
     with tempfile.TemporaryDirectory(prefix="dwcp-targets-") as folder:
-        cluster = DemoCluster(ClusterSettings(REGIONS, Path(folder)))
+        cluster = DemoCluster(ClusterSettings(REGIONS, Path(folder), node_config=node_config))
         try:
             await cluster.start()
-            log = KafkaLog({"bootstrap_servers": cluster.bootstraps[REGIONS[0]]})
-            async with log, steady_fleet(cluster) as fleet:
-                async with fleet.writing(CHANGES_PER_S):
-                    await asyncio.sleep(WARM_UP_S)
-                    start_offsets = await log.end_offsets(topics.STATE)
-                    before = await _look(cluster)
-                    await asyncio.sleep(seconds)
-                    after = await _look(cluster)
-                targets = [*under_load(before, after, await _zstd_ratios(log, start_offsets))]
-                for index, target in enumerate(targets):
-                    if target.name == "communication overhead" and target.value is not None:
-                        first = (CHANGES_PER_S, target.value)
-                        by_rate = await fleet.raise_rate(*first, OVERHEAD_MAX, overhead)
-                        targets[index] = target.at_rates(by_rate)
-                await fleet.catch_up()
-            return [*targets, *await cut_off(cluster)]
+            yield cluster
         finally:
             await cluster.stop()
 
@@ -307,17 +325,16 @@ def under_load(before: Json, after: Json, zstd: ZstdRatios) -> Iterator[Target]:
     saved = 100 * (1 - wire * zstd.in_batches / raw)
     yield Target("savings against batches", text, saved, least=40)
     text = "of those TCP bytes, what is not encoded state"
-    note = "units still waited to be sent: use a quieter machine"
     yield Target(
-        "communication overhead", text, _overhead(before, after), most=OVERHEAD_MAX, note=note
+        "communication overhead", text, _overhead(before, after), most=OVERHEAD_MAX, note=UNSENT
     )
     text = "resident memory of a whole node with those VMs, by its links"
     yield Target("memory a connection", text, after["memory_bytes"] / 2**20 / 2, "MiB", most=100)
     text = "from write to visible elsewhere, p99; twice a staleness of 5 s"
-    latencies = Histogram()
-    latencies.add(new - old for new, old in zip(after["visible"], before["visible"], strict=True))
-    p99_s = latencies.quantile_ms(0.99) / 1_000 if latencies.count else None
-    yield Target("convergence", text, p99_s, "s", most=10, note="no change arrived")
+    _, p99_ms = median_and_p99_ms(before["visible"], after["visible"])
+    yield Target(
+        "convergence", text, p99_ms / 1_000 or None, "s", most=10, note="no change arrived"
+    )
 
 
 async def cut_off(cluster: DemoCluster) -> list[Target]:
@@ -376,6 +393,42 @@ def keys() -> Iterator[Target]:
     target = Target("consensus overhead", text, value, most=CONSENSUS_OVERHEAD_MAX)
     by_rate = {int(rate): percent for rate, percent in found.get("by_rate", {}).items()}
     yield target.noting(found).at_rates(by_rate)
+
+
+def overheads(seconds: int, waits_ms: Iterable[tuple[int, int]]) -> Iterator[Target]:
+    """Measure both overheads with these `link.flush_ms` and `link.heartbeat_ms`, and the delay."""
+
+    def delay(median_ms: float, p99_ms: float) -> str:
+        return f"a change is visible at the peer after {median_ms:.0f} ms, p99 {p99_ms:.0f} ms"
+
+    for flush_ms, heartbeat_ms in waits_ms:
+        link = {"flush_ms": flush_ms, "heartbeat_ms": heartbeat_ms, "silence_ms": 5 * heartbeat_ms}
+        config = {"link": link}
+        before, after = asyncio.run(_steady_counters(config, seconds))
+        text = delay(*median_and_p99_ms(before["visible"], after["visible"]))
+        name = "communication overhead with " + ", ".join(f"link.{k} {v}" for k, v in link.items())
+        yield Target(name, text, _overhead(before, after), most=OVERHEAD_MAX, note=UNSENT)
+
+        # The log of keys is a mirrored topic.
+        config["mirror"] = {"flush_ms": max(flush_ms, MirrorConfig().flush_ms)}
+        words = f"--seconds={seconds}", "--until-percent=100", f"--config={json.dumps(config)}"
+        result = _run("benchmarks.control_bytes", *words)
+        name = f"consensus overhead with those and mirror.flush_ms {config['mirror']['flush_ms']}"
+        text = delay(*result["visible_ms"]) if "visible_ms" in result else ""
+        target = Target(name, text, result.get("overhead_percent"), most=CONSENSUS_OVERHEAD_MAX)
+        yield target.noting(result)
+
+
+async def _steady_counters(node_config: Json, seconds: int) -> tuple[Json, Json]:
+    async with (
+        _three_regions(node_config) as cluster,
+        steady_fleet(cluster) as fleet,
+        fleet.writing(CHANGES_PER_S),
+    ):
+        await asyncio.sleep(WARM_UP_S)
+        before = await _look(cluster)
+        await asyncio.sleep(seconds)
+        return before, await _look(cluster)
 
 
 def baselines(data: Path) -> Iterator[Target]:

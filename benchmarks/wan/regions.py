@@ -5,7 +5,7 @@ import contextlib
 import tempfile
 import threading
 import time
-from collections.abc import Coroutine, Iterator, Mapping
+from collections.abc import Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, TypeVar
@@ -97,6 +97,13 @@ def latency_counts(status: Mapping[str, Any]) -> list[int]:
     """Return the counts of a node's `Histogram` of times from write to visible."""
     buckets = status["visible_ms"]["buckets"]
     return [buckets.get(str(number), 0) for number in range(len(Histogram().counts))]
+
+
+def median_and_p99_ms(before: Iterable[int], after: Iterable[int]) -> tuple[float, float]:
+    """Return these quantiles of the times between two `latency_counts`; 0 if there are none."""
+    latencies = Histogram()
+    latencies.add(new - old for new, old in zip(after, before, strict=True))
+    return latencies.quantile_ms(0.5), latencies.quantile_ms(0.99)
 
 
 @contextlib.contextmanager
