@@ -12,6 +12,7 @@ ROUND_BYTES_MIN: Final = 16 << 10  # below this, latency and framing cost more t
 FIRST_BYTES_PER_S: Final = 64 << 10
 GROWTH: Final = 4  # a quick transfer proves little about a larger one: shapers let bursts pass
 RECENT_S: Final = 7.0
+BURST_BYTES_MIN: Final = 1 << 20  # a batch of the usual largest size; 4 s at 250 kB/s
 
 
 class Throughput:
@@ -47,6 +48,28 @@ class Throughput:
     def limit_to(self, bytes_per_s: float) -> None:
         """Take note that the path carries, or allows, no more."""
         self.bytes_per_s, self.is_limit = min(self.bytes_per_s, bytes_per_s), True
+
+
+class Burst:
+    """How much may be on its way at once, whatever the estimate says.
+
+    An estimate stays while the path is idle, but the path may have slowed down meanwhile. So what
+    its transfers have allowed fades, as TCP's window does (RFC 7661).
+    """
+
+    def __init__(self) -> None:
+        self.size_bytes = BURST_BYTES_MIN
+        self._faded_s = -math.inf
+
+    def allow(self, size_bytes: int) -> None:
+        """Take a size that the path is ready for, by a transfer since the last `fade`."""
+        self.size_bytes = max(self.size_bytes, size_bytes)
+
+    def fade(self, now_s: float, half_life_s: float) -> None:
+        """Let the time since the last call pass."""
+        share = 0.5 ** ((now_s - self._faded_s) / half_life_s)
+        self.size_bytes = max(BURST_BYTES_MIN, int(share * self.size_bytes))
+        self._faded_s = now_s
 
 
 class RecentRate:

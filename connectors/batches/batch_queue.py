@@ -83,6 +83,10 @@ class BatchQueue:
         joined_bytes = min(sum(map(len, self._rest)), JOINED_BYTES, self._bytes_max // 2)
         return max(size_bytes, joined_bytes)
 
+    def prefer(self, preferred_bytes: int) -> None:
+        """Split the batches that are larger from now on."""
+        self._bytes_max = min(self._bytes_max, preferred_bytes)
+
     def prepare(self) -> None:
         """Split the next batch now if it has to be, so that `next_bytes` is that of a piece."""
         with contextlib.suppress(LogError):  # `offer` meets it again, and reports it

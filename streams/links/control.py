@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from transport.amst.capacity import CURRENT_S, Capacity, CapacityEstimator, Evidence, Measurement
 from transport.amst.samples import SAMPLE_NS, LinkSample
-from transport.amst.window import MIRROR_WINDOW_BYTES_MAX, START_BYTES
+from transport.amst.window import MIRROR_WINDOW_BYTES_MAX
 from transport.hde.controller import THRESHOLD, EncodingController, Mode
 
 STATE: Final = "state"
@@ -37,7 +37,6 @@ class LinkControl:
         self.limit_bytes_s: float | None = None
         self.least_rtt_ms = 0.0
         self.window_bytes_s = 0.0
-        self._start_bytes_s_max = math.inf
         self._goodput_bytes_s = 0.0
         self._estimator = CapacityEstimator()
         self.flows: dict[str, EncodingController] = {}
@@ -74,20 +73,13 @@ class LinkControl:
 
     @property
     def start_bytes_s(self) -> float:
-        """The rate that a session's window and streams prepare for; 0 if none is known."""
+        """The rate that a session's streams prepare for; 0 if none is known."""
         known_bytes_s = self.expected_bytes_s or (self._forecast.bytes_s if self._forecast else 0.0)
-        return min(known_bytes_s, self._start_bytes_s_max, self.limit_bytes_s or math.inf)
+        return min(known_bytes_s, self.limit_bytes_s or math.inf)
 
     def begin_session(self, forecast: Capacity | None) -> None:
         """Take the forecast before the first sample does."""
         self._forecast = forecast
-
-    def end_session(self, in_flight_bytes: int) -> None:
-        """Let the next session expect less if this one may have choked on what it expected."""
-        if self.window_bytes_s:
-            was_loaded = in_flight_bytes > START_BYTES
-            self._start_bytes_s_max = self.window_bytes_s if was_loaded else math.inf
-        self.window_bytes_s = 0.0
 
     @property
     def is_measuring(self) -> bool:

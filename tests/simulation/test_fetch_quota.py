@@ -14,7 +14,7 @@ from connectors.timing import now_s
 async def test_the_allowed_rate_is_shown_until_the_quota_is_lifted():
     cluster = SimpleNamespace(connections=SimpleNamespace(least_response_s=0.001))
     rounds = Rounds(cluster, FollowedPartitions(), 1 << 20, 8 << 20, is_copying=True)
-    channel, round_ = (("broker", 1), 0), Round({}, 100, 1 << 20, 1)
+    channel, round_ = (("broker", 1), 0), Round({}, 100, 1 << 20, 1 << 20, 1)
 
     async def respond(size_bytes, throttle_ms):
         rounds.note_bytes(channel, size_bytes)

@@ -54,7 +54,7 @@ def fill(window, now_s):
 @pytest.mark.parametrize(("rtt_s", "size_bytes"), [(0.5, 6_000_000), (0.001, 100_000)])
 def test_the_first_window_covers_the_round_trips_of_its_link(rtt_s, size_bytes):
     window = SendWindow(128 << 20)
-    window.link_rtt_s, window.link_bytes_per_s = rtt_s, 2e6
+    window.follow_link(rtt_s, 2e6, 0)
     fill(window, 0)
 
     assert window.in_flight_bytes == size_bytes
@@ -62,8 +62,21 @@ def test_the_first_window_covers_the_round_trips_of_its_link(rtt_s, size_bytes):
 
 def test_a_target_that_is_slower_than_the_link_closes_the_first_window():
     window = SendWindow(128 << 20)
-    window.link_rtt_s, window.link_bytes_per_s = 0.5, 2e6
+    window.follow_link(0.5, 2e6, 0)
     window.acknowledge(fill(window, 0), 60)
     fill(window, 60)
 
     assert window.in_flight_bytes < 600_000
+
+
+def test_after_a_pause_the_window_opens_again_only_with_commits():
+    window, sizes_bytes = SendWindow(128 << 20), []
+    window.follow_link(0.1, 50e6, 0)
+    for now_s in (0, 0.2, 20, 20.2):
+        window.follow_link(0.1, 50e6, now_s)
+        ranges = fill(window, now_s)
+        sizes_bytes.append(window.in_flight_bytes)
+        window.acknowledge(ranges, now_s + 0.2)
+
+    assert min(sizes_bytes[:2]) >= 30_000_000
+    assert sizes_bytes[2:] == [1_100_000, 4_400_000]

@@ -22,6 +22,7 @@ from tests.harness.waiting import pause_s
 
 PARTITIONS = 12
 FAST = 1e9
+REST_S = 5  # before each copy
 ROUTES = ["direct source", "direct target", "linked source", "linked link", "linked target"]
 
 
@@ -50,7 +51,7 @@ class ThinMirror:
     async def copy(self, sizes, rate, partitions=PARTITIONS):
         """Copy records of these sizes, and a quiet one whenever the last has arrived."""
         regions, west = self.regions, self.regions.west
-        await pause_s(5)
+        await pause_s(REST_S)
         self.line.bytes_per_s = rate
         for number, size in enumerate(sizes):
             record = NewRecord(None, self.dice.randbytes(size), (), 1)
@@ -112,9 +113,26 @@ async def test_rounds_follow_a_link_that_slows_down_and_recovers(sessions, route
     mirror, sizes = ThinMirror(sessions, route), [50_000] * 150
     await mirror.copy(sizes, FAST)
 
-    assert (await mirror.copy(sizes, 250_000)).took_s < 100
+    assert (await mirror.copy(sizes, 250_000)).took_s < 35
     assert (await mirror.copy(sizes[:60], 250_000)).quiet_s <= 4
     assert (await mirror.copy(sizes, FAST)).took_s < 2
+
+
+@pytest.mark.long_except("direct *-0.45", "linked link-0")
+@pytest.mark.parametrize("busy_s", [0, 0.15, 0.3, 0.45])
+@pytest.mark.parametrize("route", ROUTES)
+async def test_a_fast_path_that_becomes_slow_holds_no_quiet_topic(sessions, route, busy_s):
+    """It drops to 250 kB/s once a backlog has run for `busy_s`. `pytest -s` prints the waits."""
+    mirror, loop = ThinMirror(sessions, route), asyncio.get_running_loop()
+    await mirror.copy([50_000] * 400, FAST)
+    for after_s, rate in ((busy_s, 250_000), (70, FAST)):
+        loop.call_later(REST_S + after_s, setattr, mirror.line, "bytes_per_s", rate)
+    copy = await mirror.copy([50_000] * 800, 40_000_000 if busy_s else 250_000)
+
+    print(f"\nlongest wait {copy.quiet_s:.1f} s: {route}, after {busy_s} s of a backlog")  # noqa: T201
+    assert copy.took_s > 20, "the backlog had crossed before"
+    # Nothing overtakes a busy link's window of 16 MiB, which takes 67 s.
+    assert copy.quiet_s <= (75 if route == "linked link" and busy_s else 10)
 
 
 @pytest.mark.long

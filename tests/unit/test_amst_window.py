@@ -8,7 +8,7 @@ from streams.links.control import LinkControl
 from tests.harness.sessions import MS, established, ship, tell
 from transport.amst.capacity import Capacity
 from transport.amst.samples import LinkSampler, StreamReading
-from transport.amst.window import START_BYTES, StreamWindow
+from transport.amst.window import StreamWindow
 from transport.session.delays import Delays
 
 
@@ -26,43 +26,6 @@ def test_the_window_follows_the_rate_up_and_down():
     window.observe_heartbeat(500, 0, is_idle=True)
     for bytes_per_s in (64e3, 60e6, 64e3):
         assert 1.5 < saturate(window, bytes_per_s, 0.5, rounds=8) < 3
-
-
-@pytest.mark.parametrize(
-    ("bytes_per_s", "size_bytes"), [(0, START_BYTES), (8e6, 2_500_000), (1e9, 4 << 20)]
-)
-def test_the_window_opens_for_a_part_of_an_expected_rate(bytes_per_s, size_bytes):
-    window = StreamWindow()
-    window.expect(bytes_per_s)
-    assert (window.size_bytes, window.bytes_per_s) == (START_BYTES, 0)
-
-    window.observe_heartbeat(500, 0, is_idle=True)
-    window.expect(bytes_per_s)
-    assert window.size_bytes == size_bytes
-
-
-def test_a_late_frame_ends_the_expectation():
-    window = StreamWindow()
-    window.observe_heartbeat(500, 0, is_idle=True)
-    window.expect(8e6)
-    saturate(window, 80e3, 0.5, rounds=1)
-    window.expect(8e6)
-
-    assert window.bytes_per_s == pytest.approx(80e3)
-
-
-@pytest.mark.parametrize(("is_choked", "last_bytes"), [(True, START_BYTES), (False, 2_500_000)])
-def test_sessions_that_choke_on_a_forecast_expect_less_and_less(is_choked, last_bytes):
-    control = LinkControl()
-    for _ in range(3):
-        window = StreamWindow()
-        window.observe_heartbeat(500, 0, is_idle=True)
-        control.begin_session(Capacity(8e6, 8e6))
-        window.expect(control.start_bytes_s)
-        control.window_bytes_s = window.bytes_per_s
-        control.end_session(in_flight_bytes=window.size_bytes if is_choked else 1_000)
-
-    assert window.size_bytes == last_bytes
 
 
 def test_a_session_expects_no_more_than_its_rate_limit():

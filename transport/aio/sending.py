@@ -176,10 +176,6 @@ class SendStreams:
                 self.scheduler.on_report(report.flow, report.before, report.ranges, now_ns)
             self._wake_for_work()
 
-    def expect(self, bytes_per_s: float) -> None:
-        """See `StreamWindow`. The next poll wakes the streams that it gives room."""
-        self.scheduler.window.expect(bytes_per_s)
-
     def take_urgent(self, queue: Callable[[Frame], int]) -> int:
         """Hand the control connection the small frames that must not wait.
 

@@ -11,11 +11,9 @@ from typing import Final
 WINDOW_BYTES_MIN: Final = 64 << 10
 MIRROR_WINDOW_BYTES_MAX: Final = 128 << 20  # of one class of mirrored topics
 START_BYTES: Final = 192 << 10
-_EXPECTED_BYTES_MAX: Final = 4 << 20  # by then, reports let it grow as fast as TCP does
 _QUEUE_NS: Final = 1_000_000_000
 _ROUND_TRIPS: Final = 3  # to arrive, and to repair a lost packet twice
 _GROWTH_MAX: Final = 4  # in a round trip: ahead of slow start, yet not fooled by a shaper's burst
-_START_SHARE: Final = 1 / 8  # of the expected rate, which may be far too high by now
 
 
 class StreamWindow:
@@ -30,7 +28,6 @@ class StreamWindow:
         self.size_bytes = START_BYTES
         self.rtt_ns = math.inf
         self._report_wait_ns = 0.0
-        self._was_late = False
 
     @property
     def bytes_per_s(self) -> float:
@@ -40,13 +37,6 @@ class StreamWindow:
     @property
     def _allowed_ns(self) -> float:
         return _QUEUE_NS + _ROUND_TRIPS * self.rtt_ns + self._report_wait_ns
-
-    def expect(self, bytes_per_s: float) -> None:
-        """Open far enough for TCP's slow start towards a known rate, unless a frame was late."""
-        if self.rtt_ns < math.inf and not self._was_late:
-            full_bytes = bytes_per_s * (_QUEUE_NS + _ROUND_TRIPS * self.rtt_ns) / 1e9
-            start_bytes = min(_START_SHARE * full_bytes, _EXPECTED_BYTES_MAX)
-            self.size_bytes = max(self.size_bytes, int(start_bytes))
 
     def observe_heartbeat(self, rtt_ms: float, report_wait_ms: float, *, is_idle: bool) -> None:
         """Take a round trip, and the part of it that was spent in queues on the way back.
@@ -64,7 +54,6 @@ class StreamWindow:
         if delivery_ns <= allowed_ns:
             self.size_bytes = max(fitting_bytes, self.size_bytes)
             return
-        self._was_late = True
         if self.size_bytes == WINDOW_BYTES_MIN and delivered_bytes < 2 * WINDOW_BYTES_MIN:
             # Late with hardly anything in flight: the delay is not ours, so allow for it.
             self.rtt_ns = delivery_ns / _ROUND_TRIPS

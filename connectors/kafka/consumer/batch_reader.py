@@ -251,7 +251,8 @@ class KafkaBatchReader:
                 self._changed.clear()
                 self._changes += 1
                 for channel in [channel for channel, task in in_flight.items() if task.done()]:
-                    in_flight.pop(channel).result()
+                    if not (ended := in_flight.pop(channel)).cancelled():
+                        ended.result()
                     rounds.channels.clear()
                 is_due = self._followed.is_wanted or self._is_behind or rounds.spread > 1
                 if is_due and not (rounds.channels and in_flight.keys() >= rounds.channels):
@@ -291,16 +292,22 @@ class KafkaBatchReader:
         def on_progress(bytes_per_s: float) -> None:
             self._rounds.note_progress(channel)
             self._on_progress(bytes_per_s)
+            if self._rounds.gives_up(channel, round_, bytes_per_s):
+                task.cancel()  # which closes the connection
 
+        task = asyncio.current_task()
+        assert task is not None, "each round has its own"
         PROGRESS.set(on_progress)
         for followed, _ in round_.fetches.values():
             followed.is_asked = True
         is_idle = False
-        while is_idle := await self._fetch(channel, round_, was_idle=is_idle):
-            if changes != self._changes or round_.wait_ms != self._wait_ms() or self._rack:
-                break  # otherwise a new plan would be the same
-        for followed, _ in round_.fetches.values():
-            followed.is_asked = False
+        try:
+            while is_idle := await self._fetch(channel, round_, was_idle=is_idle):
+                if changes != self._changes or round_.wait_ms != self._wait_ms() or self._rack:
+                    break  # otherwise a new plan would be the same
+        finally:
+            for followed, _ in round_.fetches.values():
+                followed.is_asked = False
 
     async def _fetch(self, channel: Channel, round_: Round, *, was_idle: bool) -> bool:
         """Fetch once; returns whether a session has said that nothing has changed."""

@@ -7,6 +7,8 @@ Nearby and on a fast path, one connection to a broker carries everything. Two th
   packets, a backlog gets more connections, because loss limits each one's rate under CUBIC.
 - At a distant broker, partitions are spread over several connections. A lost packet then holds up
   only some of them; see also `losses`.
+
+If a fast path becomes slow, the large response that is on its way is given up.
 """
 
 import asyncio
@@ -22,7 +24,7 @@ from connectors.kafka.consumer.losses import Losses
 from connectors.kafka.protocol.fetch import FetchResponse, PartitionFetch
 from connectors.kernel.layout import LENGTH_END
 from connectors.log import TopicPartition
-from connectors.throughput import GROWTH, ROUND_S, RecentRate, Throughput
+from connectors.throughput import BURST_BYTES_MIN, GROWTH, ROUND_S, RecentRate, Throughput
 
 SOME_WAIT_MS: Final = 100  # if some partitions are left out, which may be asked for soon
 RESULTS_MAX: Final = 2  # of one partition that wait to be read: one more is asked for meanwhile
@@ -34,6 +36,8 @@ LOSSY_ROUND_BYTES_MIN: Final = 96 << 10  # of each connection; a thin line gains
 ROUND_TRIPS: Final = 8  # a round lasts at least so many, up to `ROUND_MAX_S`
 ROUND_MIN_S: Final = 0.6  # where connections share a queue, a new record may wait for three rounds
 ROUND_MAX_S: Final = 4.0
+OVERDUE_ROUNDS: Final = 3  # after so many, a response shows how slow the path has become
+HOPELESS_ROUNDS: Final = 8  # if its rest may take so many more, it is given up
 QUOTA_S: Final = 15.0  # rounds do not grow for so long after a throttle; Kafka averages over 11 s
 
 Channel = tuple[Address, int]
@@ -42,11 +46,15 @@ Fetches = dict[TopicPartition, tuple[Followed, PartitionFetch]]
 
 
 class Round(NamedTuple):
-    """One fetch; it gets one of `shares` equal parts of the path."""
+    """One fetch; it gets one of `shares` equal parts of the path.
+
+    That part is expected to carry `planned_bytes`. For a large batch, `bytes_max` may be more.
+    """
 
     fetches: Fetches
     wait_ms: int
     bytes_max: int
+    planned_bytes: int
     shares: int
     is_backlog: bool = False
 
@@ -122,7 +130,7 @@ class Rounds:
                     wait_ms = SOME_WAIT_MS
         bytes_max = min(self._response_bytes, self._throughput.bytes_in(self._round_s / shares))
         for channel, fetches in by_channel.items():
-            rounds[channel] = Round(fetches, wait_ms, bytes_max, shares)
+            rounds[channel] = Round(fetches, wait_ms, bytes_max, bytes_max, shares)
         return rounds
 
     def note_bytes(self, channel: Channel, size_bytes: int) -> None:
@@ -140,6 +148,19 @@ class Rounds:
         size_bytes, took_s = self._arrived(channel)
         if took_s > ROUND_MIN_S / GROWTH:
             self.slow_rate.note(size_bytes / took_s, asyncio.get_running_loop().time())
+
+    def gives_up(self, channel: Channel, round_: Round, bytes_per_s: float) -> bool:
+        """Tell whether a response arrives far more slowly than planned; if so, learn that rate."""
+        size_bytes, took_s = self._arrived(channel)
+        is_large = self._is_copying and round_.planned_bytes > BURST_BYTES_MIN
+        if not is_large or took_s < OVERDUE_ROUNDS * self._round_s:
+            return False
+        left_bytes = round_.planned_bytes - size_bytes / round_.shares
+        if left_bytes <= bytes_per_s * HOPELESS_ROUNDS * self._round_s:
+            return False
+        self._throughput.limit_to(bytes_per_s * round_.shares)
+        del self._first_bytes[channel]
+        return True
 
     def note_response(self, channel: Channel, round_: Round, response: FetchResponse) -> float:
         """Learn the path's rate, or the one that a quota allows; returns how long it arrived."""
@@ -216,7 +237,9 @@ class Rounds:
             for channel, limits in zip(idle, plans, strict=False):
                 fetches = {tp: (behind[tp], behind[tp].fetch_of(tp, limits[tp])) for tp in limits}
                 bytes_max = max(round_bytes + LENGTH_END, *limits.values())
-                rounds[channel] = Round(fetches, SOME_WAIT_MS, bytes_max, shares, is_backlog=True)
+                rounds[channel] = Round(
+                    fetches, SOME_WAIT_MS, bytes_max, round_bytes, shares, is_backlog=True
+                )
         return rounds
 
 

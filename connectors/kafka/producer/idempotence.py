@@ -30,12 +30,14 @@ from connectors.kafka.producer.producer_errors import (
     raise_for_producer,
 )
 from connectors.kafka.producer.receipts import Receipt
+from connectors.kafka.producer.round_size import RoundSize
 from connectors.kafka.protocol.error_codes import explain
 from connectors.kafka.protocol.requests import InitProducerId, Produce
 from connectors.log import TopicPartition
-from connectors.throughput import FIRST_BYTES_PER_S, Throughput
+from connectors.throughput import FIRST_BYTES_PER_S, ROUND_S, Throughput
 
 SENDING_SHARE: Final = 0.3  # of the timeout, for what is sent at once, at the estimated rate
+PIECE_BYTES_MIN: Final = 1 << 10
 _SEQUENCES: Final = 1 << 31
 
 
@@ -61,6 +63,7 @@ class IdempotentProducer:
         name: Its transactional id; empty if it has none.
         receipts: Of the batches written since `begin`.
         throughput: Of the path to the cluster; a writer hands it on to its successor.
+        round_size: Bounds what a `write` with a deadline sends at once.
     """
 
     def __init__(
@@ -72,6 +75,7 @@ class IdempotentProducer:
         self.partitions = partitions or Partitions(cluster)
         self.receipts: dict[TopicPartition, list[Receipt]] = {}
         self.throughput = Throughput()
+        self.round_size = RoundSize()
         self._identity = (-1, -1)  # producer id and epoch
         self._sequences = Counter[TopicPartition]()
         self._in_flight_max = 1
@@ -140,7 +144,10 @@ class IdempotentProducer:
             }
             if not due:
                 return
-            offers, began_s = await self._offers(due, room_bytes), loop.time()
+            if is_late and self.throughput.is_limit:
+                self._cut_to_shares(due.values())
+            round_bytes = math.inf if deadline_s is None else self.round_size.bytes_at(loop.time())
+            offers, began_s = await self._offers(due, room_bytes, round_bytes), loop.time()
             request_count = max(map(len, offers.values()), default=0)
             refusals = await self._write_round(offers, due, lane)
             if lane is Lane.RECORDS and request_count:
@@ -179,27 +186,40 @@ class IdempotentProducer:
     def _note_speed(self, request_s: float) -> None:
         """Take the time that one Produce request took."""
 
+    def _cut_to_shares(self, queues: Collection[BatchQueue]) -> None:
+        """Each partition has to advance, but those that time has run out for need only a piece."""
+        share_bytes = max(PIECE_BYTES_MIN, self.throughput.bytes_in(ROUND_S) // len(queues))
+        for queue in queues:
+            queue.prefer(share_bytes)
+
     async def _offers(
-        self, queues: Mapping[TopicPartition, BatchQueue], room_bytes: float
+        self, queues: Mapping[TopicPartition, BatchQueue], room_bytes: float, round_bytes: float
     ) -> dict[TopicPartition, deque[_Offer]]:
+        """Take a batch of each partition in turn, so that few requests carry them.
+
+        A partition's first batch may exceed `room_bytes`, and the round's first `round_bytes` too.
+        """
         offers: dict[TopicPartition, deque[_Offer]] = {}
-        for tp, queue in queues.items():
-            sequence = self._sequences[tp]
-            for _ in range(self._in_flight_max if sequence else 1):
-                if (queue.offsets or tp in offers) and queue.next_bytes > room_bytes:
-                    break
-                batch = await asyncio.to_thread(queue.offer) if queue.must_split else queue.offer()
-                if batch is None:
-                    break
-                parts = readdressed_parts(
-                    batch, *self._identity, sequence % _SEQUENCES, is_transactional=bool(self.name)
-                )
-                header = read_header(parts[0])
-                offers.setdefault(tp, deque()).append(_Offer(header, parts))
-                sequence += header.record_count
-                room_bytes -= len(batch)
-                if not queue.has_more:
-                    break
+        size_bytes, room_bytes = 0, min(room_bytes, round_bytes)
+        by_progress = sorted(queues, key=lambda tp: len(queues[tp].offsets))
+        turns = deque((tp, self._sequences[tp]) for tp in by_progress)
+        while turns:
+            tp, sequence = turns.popleft()
+            queue = queues[tp]
+            bytes_max = room_bytes if queue.offsets or tp in offers else round_bytes
+            if offers and size_bytes + queue.next_bytes > bytes_max:
+                continue
+            batch = await asyncio.to_thread(queue.offer) if queue.must_split else queue.offer()
+            if batch is None:
+                continue
+            parts = readdressed_parts(
+                batch, *self._identity, sequence % _SEQUENCES, is_transactional=bool(self.name)
+            )
+            header = read_header(parts[0])
+            offers.setdefault(tp, deque()).append(_Offer(header, parts))
+            size_bytes += len(batch)
+            if queue.has_more and self._sequences[tp] and len(offers[tp]) < self._in_flight_max:
+                turns.append((tp, sequence + header.record_count))
         return offers
 
     async def _write_round(
@@ -271,11 +291,18 @@ class IdempotentProducer:
             raise TimeoutError(text) from None
         finally:
             if responses is not None and all(map(all, responses)):
-                self.throughput.note(size_bytes, loop.time() - began_s)
+                self._note_round(size_bytes, loop.time() - began_s, lane)
             elif is_large:
                 self.throughput.note_failure(size_bytes, loop.time() - began_s)
                 self._sending_s = max(self._sending_s, loop.time() - began_s)
         return responses
+
+    def _note_round(self, size_bytes: int, took_s: float, lane: Lane) -> None:
+        self.throughput.note(size_bytes, took_s)
+        if lane is Lane.CHECKPOINTS:
+            self.round_size.note_checkpoint(took_s)
+        else:
+            self.round_size.note_records(size_bytes, took_s, asyncio.get_running_loop().time())
 
     async def _produce_all(
         self, address: Address, offers: Mapping[TopicPartition, Sequence[_Offer]], lane: Lane

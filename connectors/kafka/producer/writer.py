@@ -22,7 +22,7 @@ from connectors.kafka.consumer.offsets import held_back
 from connectors.kafka.errors import mapped, our_error
 from connectors.kafka.producer.batches import BATCH_BYTES, batch_sizes, build_batches, check_size
 from connectors.kafka.producer.claims import Claim
-from connectors.kafka.producer.idempotence import SENDING_SHARE, IdempotentProducer
+from connectors.kafka.producer.idempotence import PIECE_BYTES_MIN, SENDING_SHARE, IdempotentProducer
 from connectors.kafka.producer.producers import STOP_S
 from connectors.kafka.producer.receipts import WrittenEnds, high_watermarks, read_uncommitted
 from connectors.kafka.producer.transactions import Transactions
@@ -54,7 +54,6 @@ WRITING_SHARE: Final = 0.1  # of the transaction timeout; then `append_some` sen
 CLAIM_FETCH_BYTES: Final = 1 << 18
 WATCH_S: Final = 1.0  # between looks whether a connection has broken
 SHARING_S: Final = 5.0  # after a commit of its own; see `shared_writer`
-PIECE_BYTES_MIN: Final = 1 << 10
 WRITING_TRIPS: Final = (
     30  # a distant broker gets batches for longer: a commit takes five round trips
 )
@@ -122,6 +121,7 @@ class KafkaWriter:
             shared = (producer.cluster, producer.timeout_ms, producer.partitions)
             self._unfenced = IdempotentProducer(*shared)
         producer.throughput = self._unfenced.throughput = throughput
+        self._unfenced.round_size = producer.round_size
         self._name = producer.name or name
         self._append_timeout_s = append_timeout_s
         self._waiting: deque[QueuedWrite] = deque()

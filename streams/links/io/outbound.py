@@ -155,8 +155,7 @@ class OutboundLink:
                     helper.cancel()
         finally:
             outgoing.links.remove(self)
-            counters = self._streams.scheduler.counters
-            self.status.control.end_session(sum(map(counters.in_flight_bytes, Traffic)))
+            self.status.control.window_bytes_s = 0.0
             self._channels.close()
             self.session.end_flow()
             self.ended.set()
@@ -293,9 +292,8 @@ class OutboundLink:
         self.status.control.least_rtt_ms = min(delays.least_rtt_ms, scheduler.window.rtt_ns / 1e6)
 
     def _share_window(self) -> None:
-        """Open the window for the known rate, and let the mirror's follow it."""
+        """Let the mirror's window follow that of the streams."""
         if self._streams.streams:  # the wait for the first would look like a slow path
-            self._streams.expect(self.status.control.start_bytes_s)
             self.status.control.window_bytes_s = self._streams.scheduler.window.bytes_per_s
 
     def _check_connections(self, rtt_ms: float | None) -> None:

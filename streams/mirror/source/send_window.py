@@ -10,11 +10,21 @@ window that far, because the queue that it allows would hide a shorter one.
 
 Commits come too late to keep up with TCP's slow start on a long link. So until one of them is
 overdue, the window holds at least what the link is ready to carry in its round trips.
+
+After a pause the path may be slower, so the window opens again only as commits come.
 """
 
 from typing import Final, NamedTuple
 
-from connectors.throughput import ROUND_BYTES_MIN, ROUND_S, RecentRate, Throughput
+from connectors.throughput import (
+    FIRST_BYTES_PER_S,
+    GROWTH,
+    ROUND_BYTES_MIN,
+    ROUND_S,
+    Burst,
+    RecentRate,
+    Throughput,
+)
 
 DELAYS: Final = 3  # for the transaction before its own, for that one, and for room to grow
 ROUND_TRIPS: Final = 6  # a lost packet may be lost again, and a full queue doubles each trip
@@ -40,23 +50,26 @@ class Sent(NamedTuple):
 class SendWindow:
     """Caught-up partitions may overfill it by a piece, so that no backlog locks them out.
 
+    Small ranges have a piece of their own, because large ones take long once the path has slowed.
+
     Args:
         bytes_max: Its size however fast the path is.
 
     Attributes:
         slow_rate: Of acknowledgements, while the window holds back a backlog.
         link_rtt_s: The link's round trip without queues; 0 if unknown. It needs no check.
-        link_bytes_per_s: What the link is ready to carry; 0 if unknown.
     """
 
     def __init__(self, bytes_max: int) -> None:
         self.slow_rate = RecentRate()
         self.link_rtt_s = 0.0
-        self.link_bytes_per_s = 0.0
+        self._link_bytes = 0
         self._is_starting = True
         self._bytes_max = bytes_max
         self._throughput = Throughput()
+        self._burst = Burst()
         self._bytes = {True: 0, False: 0}  # in flight, by `is_backlog`
+        self._quiet_bytes = 0  # of those that are caught up, the small ranges
         self._acknowledged_bytes = 0
         self._acknowledged_s = self._probe_at_s = 0.0
         self._is_probing = False
@@ -76,23 +89,35 @@ class SendWindow:
     @property
     def piece_bytes(self) -> int:
         """How much of one partition is sent in its turn."""
-        return self._throughput.bytes_in(0 if self._is_probing else ROUND_S / PIECES)
+        piece_bytes = self._throughput.bytes_in(0 if self._is_probing else ROUND_S / PIECES)
+        return min(piece_bytes, self._burst.size_bytes // 2)
 
     def widen(self, bytes_max: int) -> None:
         """Raise the upper bound."""
         self._bytes_max = bytes_max
 
+    def follow_link(self, rtt_s: float, bytes_per_s: float, now_s: float) -> None:
+        """Take the link's round trip, and the rate that it is ready to carry."""
+        self.link_rtt_s = rtt_s
+        self.fade(now_s)
+        earlier_bytes, self._link_bytes = self._link_bytes, int(bytes_per_s * ROUND_TRIPS * rtt_s)
+        if self._link_bytes > earlier_bytes:
+            self._burst.allow(self._link_bytes)
+
+    def fade(self, now_s: float) -> None:
+        """Trust less in what the path carried earlier; call it before sending."""
+        self._burst.fade(now_s, half_life_s=self._span_s(0) / 2)
+
     def has_room(self, size_bytes: int, *, is_backlog: bool) -> bool:
         """Tell whether a range may leave; the last one may overfill the window."""
-        limit_bytes = self._throughput.bytes_in(0 if self._is_probing else self._span_s(size_bytes))
-        if self._is_starting and not self._is_probing:
-            link_bytes = int(self.link_bytes_per_s * ROUND_TRIPS * self.link_rtt_s)
-            limit_bytes = max(limit_bytes, link_bytes)
-        if self.in_flight_bytes < min(limit_bytes, self._bytes_max):
+        limit_bytes = min(self._limit_bytes(size_bytes), self._burst.size_bytes, self._bytes_max)
+        if self.in_flight_bytes < limit_bytes:
             return True
         if is_backlog:  # nor may they lock out a backlog
             return not self._bytes[True] and self.in_flight_bytes < self._bytes_max
-        return self._bytes[False] + size_bytes <= min(self.piece_bytes, self._bytes_max // PIECES)
+        is_quiet = _is_quiet(size_bytes, is_backlog=False)
+        ahead_bytes = self._quiet_bytes if is_quiet else self._bytes[False]
+        return ahead_bytes + size_bytes <= min(self.piece_bytes, self._bytes_max // PIECES)
 
     def send(self, to_offset: int, size_bytes: int, now_s: float, *, is_backlog: bool) -> Sent:
         """Count a range; the result goes to `acknowledge` or `abandon`."""
@@ -100,6 +125,8 @@ class SendWindow:
             self._acknowledged_s = now_s
         counted = (self._acknowledged_bytes, self._acknowledged_s, self.in_flight_bytes)
         self._bytes[is_backlog] += size_bytes
+        if _is_quiet(size_bytes, is_backlog=is_backlog):
+            self._quiet_bytes += size_bytes
         return Sent(to_offset, size_bytes, is_backlog, now_s, *counted)
 
     def acknowledge(self, ranges: list[Sent], now_s: float) -> None:
@@ -112,6 +139,8 @@ class SendWindow:
         # Some of these bytes were on their way before the newest range left.
         took_s, self._acknowledged_s = now_s - newest.acknowledged_s, now_s
         self._throughput.note(size_bytes, took_s, self._span_s(newest.size_bytes))
+        self.fade(now_s)
+        self._burst.allow(GROWTH * size_bytes)
         if newest.is_backlog and delay_s > self._span_s(newest.size_bytes):
             self._is_starting = False
         is_closed = self.round_bytes <= max(ROUND_BYTES_MIN, newest.size_bytes)
@@ -135,8 +164,19 @@ class SendWindow:
             self._throughput.note_failure(self.in_flight_bytes, now_s - sent.sent_s)
         self._remove(sent)
 
+    def _limit_bytes(self, size_bytes: int) -> int:
+        if self._is_probing:
+            return ROUND_BYTES_MIN
+        measured_bytes = self._throughput.bytes_in(self._span_s(size_bytes))
+        if not (self._is_starting and self._link_bytes):
+            return measured_bytes
+        is_guess = self._throughput.bytes_per_s == FIRST_BYTES_PER_S
+        return max(self._link_bytes, self.round_bytes if is_guess else measured_bytes)
+
     def _remove(self, sent: Sent) -> int:
         self._bytes[sent.is_backlog] -= sent.size_bytes
+        if _is_quiet(sent.size_bytes, is_backlog=sent.is_backlog):
+            self._quiet_bytes -= sent.size_bytes
         return sent.size_bytes
 
     def _span_s(self, size_bytes: int) -> float:
@@ -148,3 +188,7 @@ class SendWindow:
         if self._delay_bytes > ALONE_BYTES:
             part /= 2
         return ROUND_S + max(DELAYS * delay_s * part, ROUND_TRIPS * self.link_rtt_s)
+
+
+def _is_quiet(size_bytes: int, *, is_backlog: bool) -> bool:
+    return not is_backlog and size_bytes <= ROUND_BYTES_MIN

@@ -147,8 +147,7 @@ class Shipper:
         """Send and read on in the partitions that have room again."""
         if (link := self._settings.link) is not None:
             for outbox in self._outboxes.values():
-                outbox.window.link_rtt_s = link.least_rtt_ms / 1_000
-                outbox.window.link_bytes_per_s = link.window_bytes_s
+                outbox.window.follow_link(link.least_rtt_ms / 1_000, link.window_bytes_s, now_s())
                 if self._settings.adapts_window:
                     outbox.widen(link.window_bytes())
         elif self._settings.adapts_window and isinstance(self._outlet, LocalTarget):
@@ -200,6 +199,7 @@ class Shipper:
             await (self._sendable.sleep(LIMITED_S) if self._has_unsent() else self._sendable.wait())
             self._sendable.clear()
             for traffic, outbox in self._outboxes.items():
+                outbox.window.fade(now_s())
                 # A unit is committed only once all of it has arrived.
                 for group in _groups(outbox.take_caught_up(), outbox.window.round_bytes):
                     await self._ship(traffic, group)

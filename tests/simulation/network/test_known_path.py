@@ -1,4 +1,4 @@
-"""A mirrored backlog on a long link whose rate the forecast knows, or knew."""
+"""A mirrored backlog on a long link whose rate the forecast knew."""
 
 import asyncio
 import contextlib
@@ -95,26 +95,20 @@ class LongLink(World):
             delays_s.append(time.monotonic() - written_s)
 
 
-@pytest.mark.long("tests/simulation/test_long_links.py and tests/unit/test_amst_window.py")
-async def test_a_restarted_node_fills_a_known_path_sooner():
-    async with LongLink().mirroring() as link:
-        first_s, _ = await link.copy(2 * BYTES_PER_S)
-        await link.learn_and_restart()
-        known_s, _ = await link.copy(2 * BYTES_PER_S)
-
-    assert known_s < first_s - 0.3
-
-
-@pytest.mark.long_except("10-30")
+@pytest.mark.long_except("100-60-0")
+@pytest.mark.parametrize("idle_s", [0, 0.3, 0.55, 0.8])
 @pytest.mark.parametrize(("slower", "seconds"), [(10, 30), (100, 60)])
-async def test_a_forecast_that_is_far_too_high_delays_a_quiet_topic_only_once(slower, seconds):
+async def test_a_forecast_that_is_far_too_high_holds_no_quiet_topic(slower, seconds, idle_s):
+    """`pytest -s` prints the waits."""
     async with LongLink().mirroring() as link:
         await link.learn_and_restart()
-        assert link.status.control.window_bytes_s > BYTES_PER_S / 12
+        await asyncio.sleep(idle_s)
+        assert link.status.control.start_bytes_s > BYTES_PER_S / 2
         link.wan.reshape(delay_ms=DELAY_MS, rate_bytes_per_s=BYTES_PER_S / slower)
         took_s, quiet_s = await link.copy(seconds * BYTES_PER_S // slower)
 
         assert link.status.sessions == 1
+    print(f"\nlongest wait {max(quiet_s):.1f} s: a forecast {slower} times too high")  # noqa: T201
     assert took_s < seconds + 3
-    assert max(quiet_s) < 5 + slower / 3
+    assert max(quiet_s) < 5 + slower / 20
     assert quiet_s[-1] < 5 + slower / 50  # a record of the backlog takes 1.7 s at the lower rate

@@ -41,6 +41,40 @@ async def test_a_record_that_outlasts_the_timeouts_crosses_once_in_each_directio
         assert all(lane.arrived_bytes < 1.1 * len(VALUE) for lane in kafka.proxy.lanes())
 
 
+@pytest.mark.long("tests/simulation/test_thin_links.py")
+async def test_a_large_response_is_given_up_once_its_path_has_become_slow(tmp_path):
+    values = [os.urandom(50_000) for _ in range(200)]
+
+    async def read(most):
+        """Return the values of whole reads, until there are so many."""
+        fetched = []
+        while len(fetched) < most:
+            batches = (batch for fetch in await reader.read() for batch in fetch.batches)
+            fetched += (record.value for batch in batches for record in read_records(batch))
+        return fetched
+
+    with running(FrontedBroker(tmp_path)) as kafka:
+        async with KafkaLog({"bootstrap_servers": kafka.direct_bootstrap}) as log:
+            await log.create_topics([TopicSpec("early", 1), TopicSpec("late", 1)])
+            writer = await log.open_writer("w")
+            for topic in ("early", "late"):
+                await writer.append(topic, 0, [NewRecord(None, value) for value in values])
+            await writer.close()
+        async with KafkaLog({"bootstrap_servers": kafka.bootstrap}) as log:
+            reader = await log.open_batches()
+            reader.follow("early", 0, 0)
+            await read(len(values))
+            kafka.proxy.reshape(delay_ms=0, rate_bytes_per_s=RATE)
+            reader.follow("late", 0, 0)
+            first = await read(1)
+            kafka.proxy.reshape(delay_ms=0, rate_bytes_per_s=None)
+            rest = await read(len(values) - len(first))
+            await reader.close()
+
+    assert len(first) < 15  # the response that was given up had over thirty
+    assert first + rest == values
+
+
 @pytest.mark.parametrize("is_replaced", [True, False], ids=["replaced", "idle"])
 async def test_a_connection_that_we_end_is_no_break(kafka_broker, is_replaced):
     settings = {"bootstrap_servers": kafka_broker.bootstrap, "request_timeout_ms": 30_000}
