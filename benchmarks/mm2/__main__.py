@@ -9,7 +9,8 @@ compared with its source. The exit code is 1 if a turn failed or a copy is wrong
 
 shapes: no WAN; warm replicators copy a backlog of each batch shape as fast as it goes. What counts
 is the middle of the copying. Without --only, the linked nodes and MirrorMaker's exactly-once mode
-copy only the shape `default`.
+copy only the shape `default`. `stored_percent` is the copy's size on disk, beside its source's.
+With --only "DWCP state", linked nodes also carry 150 changes a second, whose delay is `p99_ms`.
 
 wan: the same for the shape `default` over the emulated WAN: 100 Mbit/s, 100 ms, 0.1 % loss. What
 counts is all from the first bytes on the line.

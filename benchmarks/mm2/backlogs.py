@@ -15,6 +15,7 @@ from typing import Final
 
 from benchmarks.mm2 import shapes
 from benchmarks.mm2.audit import FAULTS, Contents, read_contents, verify
+from benchmarks.mm2.live import state_beside
 from benchmarks.mm2.replicators import (
     CODEC,
     FLOOR,
@@ -23,6 +24,7 @@ from benchmarks.mm2.replicators import (
     MM2_EXACT,
     RAW,
     RUN,
+    STATE,
     WAN_SETTINGS,
     WINDOW,
     Job,
@@ -33,6 +35,7 @@ from benchmarks.mm2.shapes import PARTITIONS, SHAPES, Shape
 from benchmarks.mm2.site import REQUEST_MAX_S, Row, Site, open_site, say
 from benchmarks.mm2.turns import chosen, new_job, progress, reported, watch
 from benchmarks.wan.emulator import LinkShape
+from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.settings import DATA_NAME
 
 REPLICATORS: Final = (FLOOR, RUN, MM2, MM2_EXACT, RAW, WINDOW)
@@ -73,7 +76,7 @@ class Backlog:
 
 async def on_loopback(options: argparse.Namespace) -> AsyncIterator[Row]:
     """Yield a row for each shape and replicator."""
-    names = chosen(options, REPLICATORS)
+    names = chosen(options, (*REPLICATORS, STATE) if options.only else REPLICATORS)
     everywhere = names if options.only else [*ON_EVERY_SHAPE]
     plan = {
         shape: names if shape == "default" else everywhere for shape in options.shapes or SHAPES
@@ -196,10 +199,23 @@ def _warm_up(site: Site, replicator: Replicator, job: Job, backlogs: Sequence[Ba
 
 def _measure(site: Site, replicator: Replicator, job: Job, backlog: Backlog, row: Row) -> None:
     copy = job.copy_of(backlog.topic)
-    site.reveal([backlog.topic])
-    row |= watch(site, replicator, copy, backlog.contents.count, backlog.value_bytes)
+
+    def watch_copy() -> Row:
+        site.reveal([backlog.topic])
+        return watch(site, replicator, copy, backlog.contents.count, backlog.value_bytes)
+
+    has_state = row["replicator"] == STATE
+    row |= state_beside(site, replicator, watch_copy) if has_state else watch_copy()
+    assert isinstance(site.target, KafkaBroker)
+    share = _stored_bytes(site.target, copy) / _stored_bytes(site.source, backlog.topic)
+    row["stored_percent"] = round(100 * share, 1)
     row |= verify(site, backlog.contents, copy)
     if row["replicator"] == MM2_EXACT and row["transactional"] < row["records"]:
         row["error"] = "it wrote records outside transactions"
     names = ("seconds", "records_per_s", "cpu_s_per_gb", "memory_mb", *FAULTS)
     say(f"  {backlog.shape}: " + ", ".join(f"{name} {row[name]:,}" for name in names))
+
+
+def _stored_bytes(broker: KafkaBroker, topic: str) -> int:
+    segments = (broker.data_dir / DATA_NAME).glob(f"{topic}-[0-9]/*.log")
+    return sum(segment.stat().st_size for segment in segments)

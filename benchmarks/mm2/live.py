@@ -3,7 +3,8 @@
 import argparse
 import asyncio
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from confluent_kafka import Consumer, Producer
@@ -32,6 +33,7 @@ from streams.topics import STATE as STATE_TOPIC
 LINE: Final = LinkShape(20, 100, 0.001)
 REPLICATORS: Final = (MM2, MM2_QUICK, RUN, RAW, WINDOW, STATE)
 RATES: Final = (150, 1_400)  # documents a second
+STATE_RATE: Final = 150  # changes a second, beside a backlog
 SENT: Final = "sent_ms"  # header
 WARM_UP_S: Final = 8.0
 DRAIN_MAX_S: Final = 20.0
@@ -120,33 +122,59 @@ class _Flow:
         if sent_ms:  # else it is one of DWCP's own, which say that a log goes on
             self.arrived.append((int(sent_ms), time.time() * 1_000 - int(sent_ms)))
 
+    def begin(self, patience: Patience) -> None:
+        """Write until the first document has arrived."""
+        while not self.arrived:
+            patience.wait("copied nothing")
+            self.run(0.1)
+
+    def delays(self, begin_ms: int, end_ms: int) -> Row:
+        """Read the rest, and return the delays of the documents that were written in a period."""
+        deadline_s = time.monotonic() + DRAIN_MAX_S
+        while len(self.arrived) < self.sent and time.monotonic() < deadline_s:
+            self.read(0.1)
+        delays_ms = sorted(delay for at_ms, delay in self.arrived if begin_ms <= at_ms < end_ms)
+        if not delays_ms:
+            raise TurnError("nothing arrived in time")
+        return {
+            "p50_ms": round(delays_ms[len(delays_ms) // 2]),
+            "p99_ms": round(delays_ms[len(delays_ms) * 99 // 100]),
+        }
+
 
 def _now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
 def _at_rate(site: Site, replicator: Replicator, flow: _Flow, seconds: float) -> Row:
-    patience = Patience(replicator)
-    while not flow.arrived:
-        patience.wait("copied nothing")
-        flow.run(0.1)
+    flow.begin(Patience(replicator))
     meter = Meter(replicator.pids, site.kafka_pids)
     flow.run(WARM_UP_S)
     begin_ms, sent, line_bytes, before = _now_ms(), flow.sent, site.line_bytes(), meter.mark()
     flow.run(seconds)
     sent, line_bytes, after = flow.sent - sent, site.line_bytes() - line_bytes, meter.mark()
-    end_ms, deadline_s = _now_ms(), time.monotonic() + DRAIN_MAX_S
-    while len(flow.arrived) < flow.sent and time.monotonic() < deadline_s:
-        flow.read(0.1)
-    delays_ms = sorted(delay for at_ms, delay in flow.arrived if begin_ms <= at_ms < end_ms)
-    if not delays_ms:
-        raise TurnError("nothing arrived in time")
-    row = meter.row(before, after)
+    row = meter.row(before, after) | flow.delays(begin_ms, _now_ms())
     return row | {
         "events": sent,
         "missing": flow.sent - len(flow.arrived),  # after the time to drain; negative: repeated
-        "p50_ms": round(delays_ms[len(delays_ms) // 2]),
-        "p99_ms": round(delays_ms[len(delays_ms) * 99 // 100]),
         "wire_bytes_per_event": round(line_bytes / sent),
         "cpu_s_per_1000": round((after["cpu_s"] - before["cpu_s"]) * 1_000 / sent, 2),
     }
+
+
+def state_beside(site: Site, replicator: Replicator, watch_copy: Callable[[], Row]) -> Row:
+    """Return a copy's figures, and the delays of state changes that were written during it."""
+    patience = Patience(replicator)
+    reader = reader_of(site, REPLICA, PARTITIONS, patience)
+    ends = (producer_of(site, STATE_TOPIC), reader)
+    flow = _Flow(ends, STATE_TOPIC, _changes(documents()), STATE_RATE)
+    flow.begin(patience)
+    with ThreadPoolExecutor(1) as thread:
+        copy = thread.submit(watch_copy)
+        while not copy.done():
+            flow.run(0.05)
+    row, end_ms = copy.result(), _now_ms()
+    row |= flow.delays(end_ms - round(row["seconds"] * 1_000), end_ms)
+    ends[0].flush(DRAIN_MAX_S)
+    reader.close()
+    return row

@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.mm2.programs import go_programs
-from benchmarks.mm2.site import Row, Site, TurnError
+from benchmarks.mm2.site import REQUEST_MAX_S, Row, Site, TurnError
 from connectors.embedded.host import LOOPBACK, cache_folder, free_port
 from connectors.embedded.jars import ensure_jars, read_pins
 from connectors.embedded.java import find_java
 from connectors.embedded.process import GuardedProcess
 from connectors.embedded.settings import LOG_SETTINGS
 from dwcp.demo.node import NodeProcess
-from streams.topics import REGION
+from streams.topics import STATE as STATE_TOPIC
 
 MM2: Final = "MM2"
 MM2_QUICK: Final = "MM2, quick"  # for a short delay
@@ -131,8 +131,7 @@ async def running(site: Site, name: str, job: Job) -> AsyncIterator[Replicator]:
     job.folder.mkdir(parents=True)
     async with contextlib.AsyncExitStack() as stack:
         if name.startswith("DWCP"):  # the next turn gives these Kafkas other region names
-            stack.callback(site.delete, "a", [REGION])
-            stack.callback(site.delete, "b", [REGION])
+            stack.callback(_delete_own_topics, site)
         if name in (RAW, WINDOW, STATE):
             yield Replicator(await _start_nodes(site, name, job, stack))
             return
@@ -142,6 +141,13 @@ async def running(site: Site, name: str, job: Job) -> AsyncIterator[Replicator]:
         if name != RUN:  # DWCP must leave no open transaction in the topics that its turns share
             stack.callback(process.kill)
         yield Replicator([process])
+
+
+def _delete_own_topics(site: Site) -> None:
+    for side, admin in site.admins.items():
+        topics = admin.list_topics(timeout=REQUEST_MAX_S).topics
+        if own_topics := [topic for topic in topics if topic.startswith("dwcp.")]:
+            site.delete(side, own_topics)
 
 
 async def _start_process(site: Site, name: str, job: Job) -> GuardedProcess:
@@ -180,7 +186,7 @@ async def _start_nodes(
     stack.push_async_callback(a.stop)
     stack.push_async_callback(b.stop)
     mirror: Row = {} if name == STATE else {"encoding": name.removeprefix("DWCP ")}
-    topics = [] if name == STATE else [{"from": job.region, "topic": job.topics}]
+    topics = [] if job.topics == STATE_TOPIC else [{"from": job.region, "topic": job.topics}]
     with site.inside("a"):
         config = node_config(job.region, site.source.bootstrap, {f"b-{job.region}": b})
         if site.proxies:  # the source's node dials the link that carries its records

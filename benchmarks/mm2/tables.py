@@ -11,7 +11,7 @@ from benchmarks.mm2.site import Row
 
 _COPY: Final = ("records_per_s", "cpu_s_per_gb", "memory_mb")
 FIGURES: Final = {
-    "shapes": (*_COPY, "batch_bytes", "seconds", "compiler_cores"),
+    "shapes": (*_COPY, "stored_percent", "p99_ms", "batch_bytes", "seconds", "compiler_cores"),
     "wan": (*_COPY, "wire_bytes_per_event", "batch_bytes", "seconds", "compiler_cores"),
     "copy": _COPY,
     "backlog": ("since_start_s", "since_topic_s"),

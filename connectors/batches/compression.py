@@ -6,8 +6,10 @@ from collections.abc import Callable
 from typing import Final
 
 import cramjam
+import deflate
 import zstandard
 
+GZIP: Final = 1
 ZSTD: Final = 4
 XERIAL_HEADER: Final = b"\x82SNAPPY\0\0\0\0\1\0\0\0\1"
 LZ4_HEADER: Final = b"\x04\x22\x4d\x18\x60\x40\x82"  # independent blocks of 64 KiB, no checksums
@@ -33,8 +35,9 @@ class _Tools(threading.local):
 _TOOLS: Final = _Tools()
 
 
-def _gzip(plain: memoryview) -> bytes:
-    return zlib.compress(plain, _GZIP_LEVEL, _GZIP_FORMAT)
+def _gzip(plain: memoryview) -> bytearray:
+    """By libdeflate, which takes half of zlib's time for about the same size."""
+    return deflate.gzip_compress(plain, _GZIP_LEVEL)
 
 
 def _snappy(plain: memoryview) -> bytearray:
@@ -64,8 +67,19 @@ def _zstd(plain: memoryview) -> bytes:
 
 
 ENCODERS: Final[dict[int, Callable[[memoryview], bytes | bytearray]]] = {
-    1: _gzip,
+    GZIP: _gzip,
     2: _snappy,
     3: _lz4,
     ZSTD: _zstd,
 }
+
+
+def compress(codec_id: int, plain: memoryview, record_count: int) -> bytes | bytearray:
+    """Compress the records of a batch that is copied.
+
+    A single record cannot be split, so it must not outgrow the limit that its topic has accepted.
+    Java's producer and librdkafka write gzip with zlib, which gives the same size again.
+    """
+    if codec_id == GZIP and record_count == 1:
+        return zlib.compress(plain, _GZIP_LEVEL, _GZIP_FORMAT)
+    return ENCODERS[codec_id](plain)

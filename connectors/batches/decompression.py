@@ -1,19 +1,22 @@
 """Decompresses Kafka's codecs within a limit: a few kilobytes may expand to gigabytes."""
 
 import mmap
+import struct
 import threading
 from collections.abc import Callable
 from typing import Any, Final
 
 import cramjam
+import deflate
 
-from connectors.batches.compression import LZ4_END, LZ4_HEADER, XERIAL_HEADER
+from connectors.batches.compression import GZIP, LZ4_END, LZ4_HEADER, XERIAL_HEADER
 from connectors.kernel.layout import Buffer
 
 OPEN_BYTES: Final = 8 << 20  # a reader that holds this much decompressed opens no further batch
 _SCRATCH_BYTES: Final = 8 << 20  # a batch with more takes a second try
 _XERIAL_MAGIC: Final = XERIAL_HEADER[:8]
 _LZ4_BLOCK_AT: Final = len(LZ4_HEADER) + 4
+_GZIP_TRAILER: Final = struct.Struct("<II")  # the checksum and the size of the plain bytes
 
 
 def _pages(size: int) -> memoryview:
@@ -53,7 +56,7 @@ def _lz4_into(payload: Buffer, buffer: memoryview) -> int:
 
 
 _DECODERS: Final[dict[int, Callable[[Any, Any], int]]] = {
-    1: cramjam.gzip.decompress_into,
+    GZIP: cramjam.gzip.decompress_into,
     2: _snappy_into,
     3: _lz4_into,
     4: cramjam.zstd.decompress_into,
@@ -64,10 +67,29 @@ def decompress(codec_id: int, payload: Buffer, bytes_max: int) -> bytes | None:
     """Return the plain bytes; None if there are more than `bytes_max`, or they are malformed."""
     if codec_id not in _DECODERS or bytes_max <= 0:
         return None
+    if codec_id == GZIP and (plain := _single_gzip_member(payload, bytes_max)):
+        return plain
     plain = _decoded(codec_id, payload, _SCRATCH.buffer[:bytes_max])
     if plain is None and bytes_max > _SCRATCH_BYTES:
         return _decoded(codec_id, payload, _pages(bytes_max))
     return plain
+
+
+def _single_gzip_member(payload: Buffer, bytes_max: int) -> bytes | None:
+    """Inflate what producers usually write by libdeflate, which is faster; else return None.
+
+    It stops after the first member of a stream, so that one has to match the stream's last trailer.
+    """
+    if len(payload) < _GZIP_TRAILER.size:
+        return None
+    checksum, size = _GZIP_TRAILER.unpack(payload[-_GZIP_TRAILER.size :])
+    if not 0 < size <= min(bytes_max, _SCRATCH_BYTES):
+        return None
+    try:
+        plain = deflate.gzip_decompress(payload, size)
+    except (deflate.DeflateError, ValueError):
+        return None
+    return bytes(plain) if (deflate.crc32(plain), len(plain)) == (checksum, size) else None
 
 
 def _decoded(codec_id: int, payload: Buffer, buffer: memoryview) -> bytes | None:

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 import xxhash
 from aiokafka.record.util import encode_varint
 
-from connectors.batches.compression import ENCODERS
+from connectors.batches.compression import compress
 from connectors.batches.decompression import OPEN_BYTES, decompress
 from connectors.errors import CorruptBatchError, UnreadableBatchError
 from connectors.kernel.layout import (
@@ -228,7 +228,8 @@ class _Output:
 
     def add_wrapped(self, records: list[RawRecord], codec: int) -> None:
         plain = memoryview(assemble(records, _BLANK._replace(attributes=codec)))
-        self.add_batch(seal(plain[:HEADER_BYTES], ENCODERS[codec](plain[HEADER_BYTES:])))
+        packed = compress(codec, plain[HEADER_BYTES:], len(records))
+        self.add_batch(seal(plain[:HEADER_BYTES], packed))
         self._open_bytes += len(plain)
         self._message_count += len(records)
 

@@ -20,7 +20,7 @@ from aiokafka.errors import CorruptRecordException
 from aiokafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
 from aiokafka.record.util import decode_varint
 
-from connectors.batches.compression import ENCODERS
+from connectors.batches.compression import ENCODERS, compress
 from connectors.batches.compression import ZSTD as ZSTD  # noqa: PLC0414
 from connectors.batches.decompression import decompress
 from connectors.batches.old_formats import convert, entry_end, is_old
@@ -88,6 +88,11 @@ def read_header(batch: Buffer) -> BatchHeader:
     if header.magic != MAGIC:
         raise LogError(f"a record batch of format v{header.magic}, where v{MAGIC} is expected")
     return header
+
+
+def names_codec(batch: Buffer) -> bool:
+    """Tell whether these bytes begin with a header that says that the records are compressed."""
+    return len(batch) >= HEADER_BYTES and bool(unpack_header(batch).attributes & CODEC_MASK)
 
 
 def split_batches(data: Buffer) -> Iterator[tuple[BatchHeader, bytes]]:
@@ -198,11 +203,12 @@ def _portable(checked: memoryview, from_offset: int, joined_bytes: int) -> tuple
 
 def joined(checked: Iterable[Buffer], bytes_max: int, offsets: Offsets) -> tuple[bytes, int, int]:
     """As the kernel's `join`, for small batches whose checksums were verified."""
-    plain, count, size = kernel.join(checked, _expand_small, SMALL_BYTES, bytes_max, offsets)
+    plain, count, size = kernel.join(checked, expand_small, SMALL_BYTES, bytes_max, offsets)
     return plain and compressed(plain), count, size
 
 
-def _expand_small(codec_id: int, payload: bytes) -> bytes | None:
+def expand_small(codec_id: int, payload: bytes) -> bytes | None:
+    """Return the records of a batch that is to be joined; None if they are too many or damaged."""
     return decompress(codec_id, payload, SMALL_EXPANDED_BYTES)
 
 
@@ -355,12 +361,14 @@ def compressed(batch: bytes) -> bytes:
     """
     if len(batch) < HEADER_BYTES:
         raise LogError(f"a record batch of {len(batch)} bytes")
-    named = read_header(batch).attributes & CODEC_MASK
+    header = read_header(batch)
+    named = header.attributes & CODEC_MASK
     if not named:
         return batch
     if named not in ENCODERS:
         raise LogError(f"a record batch with codec {named}")
-    return kernel.seal(batch[:HEADER_BYTES], ENCODERS[named](memoryview(batch)[HEADER_BYTES:]))
+    records = compress(named, memoryview(batch)[HEADER_BYTES:], header.record_count)
+    return kernel.seal(batch[:HEADER_BYTES], records)
 
 
 def sealed(batch: Buffer) -> bytes:

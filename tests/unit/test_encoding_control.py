@@ -293,7 +293,7 @@ def test_mirror_changes_level_within_one_flow():
     ranges = [Range("orders", 0, 1, 0, 1, [build_batch([LogRecord(0, 1, None, b"x" * 999, ())])])]
     units = [writer.write(ranges, choices.choice(unit_modes("auto"))) for _ in range(40)]
 
-    assert all(reader.read(unit) == ranges for unit in units)
+    assert all(reader.open(unit).finish() == ranges for unit in units)
     assert {unit[0] for unit in units} == {0, 1, 2}
     assert unit_modes("raw") == [RAW]
     assert unit_modes("window") == [WINDOW]

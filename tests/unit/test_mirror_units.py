@@ -34,7 +34,7 @@ def test_what_does_not_shrink_goes_around_the_window_until_it_does_again() -> No
 
     def send(ranges: list[Range]) -> int:
         unit = writer.write(ranges)
-        assert records_of(reader.read(unit)) == records_of(ranges)
+        assert records_of(reader.open(unit).finish()) == records_of(ranges)
         return len(unit)
 
     for _ in range(20):
@@ -64,7 +64,7 @@ def batch_of(offsets, codec=ZSTD, epoch=1, time_ms=5):
 
 def through_window(batches):
     unit = UnitWriter(has_window=True).write([Range("orders", 0, 1, 0, 999, batches)])
-    return UnitReader().read(unit)[0].batches
+    return UnitReader().open(unit).finish()[0].batches
 
 
 @pytest.mark.parametrize(

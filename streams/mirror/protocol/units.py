@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from connectors.batches.batch_queue import compress_joining
 from connectors.batches.decompression import OPEN_BYTES
-from connectors.batches.record_batch import expanded, pieces, read_header
+from connectors.batches.record_batch import expanded, names_codec, pieces, read_header
 from connectors.errors import UnreadableBatchError
 from schemas.errors import EventError, LogError, MalformedMessageError
 from schemas.registry import decode_bare, encode_bare
@@ -186,6 +186,34 @@ def raw_unit(ranges: Sequence[Range], capabilities: frozenset[str]) -> bytes:
     return _pack(ranges, capabilities, _RAW)
 
 
+class OpenUnit(NamedTuple):
+    """A unit's ranges as they crossed the link.
+
+    Attributes:
+        is_expanded: Their batches came through the window, and have to be compressed again.
+    """
+
+    ranges: list[Range]
+    is_expanded: bool
+
+    @property
+    def work_bytes(self) -> int:
+        """How much `finish` has to compress."""
+        batches = (batch for part in self.ranges for batch in part.batches if self.is_expanded)
+        return sum(len(batch) for batch in batches if names_codec(batch))
+
+    def finish(self) -> list[Range]:
+        """Return the ranges as Kafka takes them; raises `ProtocolError` for a damaged batch."""
+        if not self.is_expanded:
+            return self.ranges
+        try:
+            return [
+                part._replace(batches=[*compress_joining(part.batches)]) for part in self.ranges
+            ]
+        except LogError as error:
+            raise MalformedMessageError(f"a batch of a mirror unit: {error}") from error
+
+
 class UnitReader:
     """The receiving end of one flow."""
 
@@ -193,7 +221,7 @@ class UnitReader:
         self._capabilities = capabilities
         self._window = WindowReader(WINDOW_LOG)
 
-    def read(self, unit: bytes) -> list[Range]:
+    def open(self, unit: bytes) -> OpenUnit:
         """Return what a unit holds.
 
         Raises:
@@ -201,7 +229,7 @@ class UnitReader:
         """
         kind, start = unit[:1], 1 + _SIZE_BYTES
         if kind == _RAW:
-            return _unpack(unit, self._capabilities, len(_RAW))
+            return OpenUnit(_unpack(unit, self._capabilities, len(_RAW)), is_expanded=False)
         plain_bytes = int.from_bytes(unit[1:start])
         if kind not in (_WINDOW, _NEW_WINDOW) or plain_bytes > PLAIN_BYTES_MAX:
             raise MalformedMessageError(
@@ -210,11 +238,8 @@ class UnitReader:
             )
         if kind == _NEW_WINDOW:
             self._window = WindowReader(WINDOW_LOG)
-        found = _unpack(self._window.read(unit[start:], plain_bytes), self._capabilities)
-        try:
-            return [one._replace(batches=[*compress_joining(one.batches)]) for one in found]
-        except LogError as error:
-            raise MalformedMessageError(f"a batch of a mirror unit: {error}") from error
+        plain = self._window.read(unit[start:], plain_bytes)
+        return OpenUnit(_unpack(plain, self._capabilities), is_expanded=True)
 
 
 def _pack(ranges: Sequence[Range], capabilities: frozenset[str], prefix: bytes = b"") -> bytes:

@@ -2,10 +2,12 @@
 
 import asyncio
 import time
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from connectors.batches.small_gzip import GzipJoiner
 from connectors.log import BatchReader, FetchedBatches, TopicPartition
 from connectors.timing import Wakeup, now_s, wall_ms
 from streams.links.control import LinkControl
@@ -99,6 +101,7 @@ class Shipper:
             traffic: Outbox(settings.window_bytes, self._end_of) for traffic in PRIORITIES.values()
         }
         self._sendable = Wakeup()
+        self._joiners = defaultdict[str, GzipJoiner](GzipJoiner)  # by topic
         self._writers = {
             traffic: UnitWriter(has_window=settings.has_window, capabilities=capabilities)
             for traffic in PRIORITIES.values()
@@ -264,7 +267,7 @@ class Shipper:
         writer, size = self._writers[traffic], sum(part.size_bytes for part in ranges)
         self.shipped_bytes += size
         if isinstance(self._outlet, LocalTarget):
-            self._outlet.take(ranges)
+            self._outlet.take([await self._joined(part) for part in ranges])
             return
         controller, mode, began_ns = self._settings.controller, None, time.monotonic_ns()
         if controller is not None:
@@ -277,6 +280,13 @@ class Shipper:
         if controller is not None and controller.mode == mode:
             controller.note(size, len(unit), time.monotonic_ns() - began_ns)
         self._outlet(traffic, unit)
+
+    async def _joined(self, part: Range) -> Range:
+        """Join small gzip batches for a local target; behind a link, `OpenUnit.finish` does."""
+        joiner = self._joiners[part.topic]
+        if not joiner.is_worthwhile(part.batches):
+            return part
+        return part._replace(batches=await asyncio.to_thread(list, joiner.join(part.batches)))
 
     def _is_full(self, tp: TopicPartition) -> bool:
         flight = self.flights[tp]

@@ -34,6 +34,7 @@ from transport.amst.traffic import Traffic
 log = structlog.get_logger(__name__)
 
 REGISTRY_RETRY_S: Final = 5.0
+COMPRESSED_INLINE_BYTES: Final = 65_536  # more is compressed in a thread
 
 
 class Receiver(Protocol):
@@ -95,7 +96,8 @@ class Upstream:
         self._task = task
         self.groups = GroupReceiver(groups, node, lambda message: self.ask(**message))
         self.schemas = schemas
-        self._readers = {traffic: UnitReader(node.capabilities) for traffic in PRIORITIES.values()}
+        # The source's window bounds them. They wait compressed, and are opened one at a time.
+        self._units = {traffic: asyncio.Queue[bytes]() for traffic in PRIORITIES.values()}
         self._untranslated: asyncio.Queue[tuple[Partition, Range]] = asyncio.Queue()
         self._turns: WeakKeyDictionary[Partition, asyncio.Lock] = WeakKeyDictionary()
         self._send_errors: asyncio.Queue[DwcpError] = asyncio.Queue(1)
@@ -142,13 +144,9 @@ class Upstream:
         self.groups.on_answer(answer)
 
     def on_unit(self, traffic: Traffic, unit: bytes) -> None:
-        """Take a unit of the flow of a class of traffic.
-
-        Raises:
-            ProtocolError: It is damaged, or leaves a hole.
-        """
-        if self._readers:  # otherwise `run` has ended, and the next session asks again
-            self.on_ranges(self._readers[traffic].read(unit))
+        """Take a unit of the flow of a class of traffic."""
+        if self._units:  # otherwise `run` has ended, and the next session asks again
+            self._units[traffic].put_nowait(unit)
 
     def on_ranges(self, ranges: Iterable[Range]) -> None:
         """Take ranges; raises `ProtocolError` if one leaves a hole."""
@@ -163,14 +161,29 @@ class Upstream:
                 self._task.on_range(partition, part)
 
     async def run(self) -> None:
-        """Translate schema ids and pass on group offsets, until cancelled or the link breaks."""
+        """Decode units, translate schema ids and pass on group offsets, until the link breaks.
+
+        Raises:
+            ProtocolError: A unit is damaged, or leaves a hole.
+        """
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self.groups.run())
                 tasks.create_task(self._translate_all(tasks))
+                for units in self._units.values():
+                    tasks.create_task(self._decode_all(units))
                 raise await self._send_errors.get()
         finally:
-            self._readers.clear()  # their zstd windows must not wait for the cycle collector
+            self._units.clear()
+
+    async def _decode_all(self, units: asyncio.Queue[bytes]) -> None:
+        """Compressing a backlog again would hold the loop, which also serves state and locks."""
+        reader = UnitReader(self.node.capabilities)
+        while True:
+            unit = reader.open(await units.get())
+            is_large = unit.work_bytes > COMPRESSED_INLINE_BYTES
+            self.on_ranges(await asyncio.to_thread(unit.finish) if is_large else unit.finish())
+            del unit  # it may be large, and the next one far away
 
     def _note_kafka_error(self, error: str) -> None:
         self.kafka_error = error

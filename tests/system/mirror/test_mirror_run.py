@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import random
 import re
 import shutil
 import signal
@@ -431,3 +432,16 @@ def test_two_aliases_for_one_cluster_make_no_loop(two_clusters):
         "round": [b"once"],
         "a.round": [b"once"],
     }
+
+
+def test_small_gzip_batches_are_joined_and_fit_a_tight_limit(two_clusters):
+    a, b = two_clusters.a, two_clusters.b
+    dice = random.Random(1)
+    a.create("zipped", 1, {"max.message.bytes": "20000"})
+    values = [b"%d,%s" % (n, dice.randbytes(300).hex().encode()) for n in range(3_000)]
+    a.write("zipped", values, config={"compression.type": "gzip", "batch.size": 8_000})
+
+    with two_clusters.mirror_run(two_clusters.properties("A->B.topics = zipped")):
+        a.until_same("zipped", b, "A.zipped")
+
+    assert b.values("A.zipped") == values

@@ -124,7 +124,7 @@ def test_a_batch_that_expands_to_gigabytes_travels_unopened():
     huge = sealed(header + zstandard.compress(bytes(1 << 24)) * 200)
     part = Range(*TP, 1, 0, 2, [huge])
 
-    assert UnitReader().read(UnitWriter(has_window=True).write([part])) == [part]
+    assert UnitReader().open(UnitWriter(has_window=True).write([part])).finish() == [part]
     assert BatchQueue(TP, [huge, single(2)], 1 << 20).offer() == huge
     assert [*pieces(huge, 100)] == [huge]
     assert isinstance(scan_fetch(huge, 1, ()).error, UnreadableBatchError)
