@@ -88,10 +88,8 @@ class Encryption:
         master_keys: Returns them, the one to encrypt by first; asked each time, for they change.
         key_spaces: Whose entities are encrypted.
         rotate_s: After how long a subject gets a new key; what was written keeps its own.
-
-    Attributes:
-        evicted: Returns the regions whose copies the mirror never writes again; we destroy keys
-            there.
+        evicted: For a node. Returns the regions whose copies the mirror never writes again; it
+            destroys keys there.
     """
 
     def __init__(
@@ -100,8 +98,10 @@ class Encryption:
         master_keys: Callable[[], Sequence[Key]],
         key_spaces: Collection[str],
         rotate_s: float = 86_400.0,
+        *,
+        evicted: Callable[[], Collection[str]] = tuple,
     ) -> None:
-        self.evicted: Callable[[], Collection[str]] = tuple
+        self.evicted = evicted
         self._log = log_
         self._master_keys = master_keys
         self._key_spaces = frozenset(key_spaces)

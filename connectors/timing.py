@@ -10,7 +10,7 @@ from schemas.errors import LogError, WriterFencedError
 ROUND_ERRORS: Final = (LogError, WriterFencedError)
 """They end only one round of a loop. Even a read may claim a writer, and so be fenced.
 
-The next round cannot fence back: `Membership` allows no new writer until the group agrees.
+The next round cannot fence back: `GroupMembership` allows no new writer until the group agrees.
 """
 
 _T = TypeVar("_T")

@@ -29,6 +29,7 @@ from streams import topics
 from streams.links.io.baselines import Baselines, BaselineSettings
 from streams.links.io.outbound_settings import OutboundSettings
 from streams.links.status import SenderStatus
+from streams.security.io.lease import Lease
 from streams.security.residency import Residency
 from transport.hde.flow import FlowEncoder
 from transport.hde.unit import compact_unit
@@ -107,7 +108,9 @@ async def compare(records: Sequence[LogRecord], unit_changes: int, link: str) ->
     status = SenderStatus("west", "", state="up", sessions=1)
     sender = OutboundSettings(_no_identity, LinkSettings(), (), status)
     settings = BaselineSettings(is_automatic=True)
-    baselines = Baselines("east", "east-1", log, [sender], settings, Residency(), dict)
+    baselines = Baselines(
+        "east", "east-1", log, [sender], settings, Residency(), Lease.within_process(), dict
+    )
     ours, rival = _encoder(), _encoder()
     transfer_bytes = rival_bytes = 0
     percents = []

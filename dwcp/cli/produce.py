@@ -93,7 +93,9 @@ async def _produce(
     began = time.monotonic()
     outcome = _Outcome()
     config_path = click.get_current_context().params["config_path"]
-    encryption = load_config(config_path).encryption.open(log) if config_path else None
+    encryption = (
+        load_config(config_path).encryption.open(log, evicted=tuple) if config_path else None
+    )
     try:
         producer = StateProducer(
             log,

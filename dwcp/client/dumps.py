@@ -14,6 +14,7 @@ from dwcp.config.region import RegionConfig
 from dwcp.inputs.documents import EntityDocument, read_jsonl
 from schemas.errors import ConfigError, InvalidChangeError, NodeError
 from schemas.partitioning import key_space_of
+from streams.federation.io.directory_store import DirectoryStore
 from streams.security.io.lease import NOTICE_S
 from streams.security.io.table_marks import TableMarks
 from streams.security.residency import Residency
@@ -21,7 +22,6 @@ from streams.settings_topic import SettingsView
 from streams.state.admin.backup import TypedField
 from streams.state.admin.dump_matching import DELETED, WritePolicy, digest_of, has_ciphertext
 from streams.state.admin.dump_restorer import DumpRestorer
-from streams.state.gossip.directory_store import DirectoryStore
 from streams.state.tables.rows import row_type_of
 
 STALENESS_S: Final = 3  # idle regions mark the time every second
@@ -68,7 +68,7 @@ async def restore_dump(
         NodeError, LogError: It is not done; a repeat continues.
     """
     held = await _digests(url, access)
-    directory = DirectoryStore(config.region, SettingsView(log), lambda: None)
+    directory = DirectoryStore(config.region, SettingsView(log))
     await directory.load()
     residencies = {name: entry.residency for name, entry in directory.directory.entries.items()}
     own = residencies.setdefault(config.region, Residency())  # other nodes' files bind it too
@@ -150,7 +150,7 @@ async def _mark_tables(log: Log, tables: Collection[str]) -> None:
 
 
 async def _write(items: Iterator[EntityDocument], config: RegionConfig, log: Log) -> None:
-    encryption = config.encryption.open(log)
+    encryption = config.encryption.open(log, evicted=tuple)
     producer = StateProducer(log, region=config.region, name="restore", encryption=encryption)
     restorer = DumpRestorer(log, producer, config.region)
     async with encryption or contextlib.nullcontext(), producer:

@@ -3,7 +3,7 @@
 import base64
 import json
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Any, Final, Literal
 
@@ -61,8 +61,12 @@ class EncryptionConfig(Section):
         """See `Section`."""
         return key_space_warnings("encryption.key_spaces", self.key_spaces)
 
-    def open(self, log_: Log) -> Encryption | None:
+    def open(self, log_: Log, evicted: Callable[[], Collection[str]]) -> Encryption | None:
         """Return what encrypts and decrypts; None: this node has no keys.
+
+        Args:
+            log_: The region's Kafka.
+            evicted: See `Encryption`. A command knows of none, and leaves their keys to the nodes.
 
         Raises:
             ConfigError: The file cannot be used.
@@ -71,7 +75,8 @@ class EncryptionConfig(Section):
             return None
         path = self.keys
         reloaded = Reloaded("encryption.keys", [path], lambda: read_master_keys(path))
-        return Encryption(log_, reloaded.get, self.key_spaces, self.rotate_hours * 3_600)
+        rotate_s = self.rotate_hours * 3_600
+        return Encryption(log_, reloaded.get, self.key_spaces, rotate_s, evicted=evicted)
 
 
 def read_master_keys(path: Path) -> list[Key]:

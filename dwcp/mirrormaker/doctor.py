@@ -21,7 +21,7 @@ from dwcp.mirrormaker.runner import node_contents
 from dwcp.mirrormaker.start_checks import check_coordinators, check_creation, check_own_topics
 from dwcp.mirrormaker.translation import Translation
 from dwcp.node.access import kafka_client
-from dwcp.node.mirror import make_mirror
+from dwcp.node.mirror import mirror_settings
 from dwcp.node.preparation import NODE_TOPICS, own_access, own_specs
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogError
@@ -29,9 +29,11 @@ from streams.mirror.doctor.examination import Examination
 from streams.mirror.doctor.preview import Flow
 from streams.mirror.doctor.report import Finding, FlowReport, Row
 from streams.mirror.doctor.rights import source_rights, target_rights
+from streams.mirror.groups.homes import Homes
 from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.rules.rules import Rules
 from streams.mirror.topics.plan import Change, TopicPlan
-from streams.settings_topic import SettingsView
+from streams.security.residency import Residency
 from streams.topics import MIRROR, REGION, SETTINGS
 
 RIGHTS_NAMED: Final = 3  # in a finding; `missing_rights` has all
@@ -124,8 +126,9 @@ class Doctor:
             await login.cluster.close()
 
     async def _examine_target(self, config: RegionConfig, target: _Login) -> None:
-        mirror = make_mirror(config, SettingsView(target.log), {})  # never run: for its settings
-        settings, rules = mirror.settings, mirror.rules.configured
+        settings = mirror_settings(config, {})
+        rules = Rules(config.mirror.rules(config.region), settings.always).configured
+        residency, homes = Residency.of(config.restrictions), Homes(config.mirror.homes()).all()
         target.needs += (
             access
             for access in own_access(config, NODE_TOPICS)
@@ -143,7 +146,7 @@ class Doctor:
         for region, section in config.mirror.sources.items():
             kafka = KafkaConfig(bootstrap=section.bootstrap, client=section.client)
             source = _Login(self._aliases.get(region, region), kafka, is_target=False)
-            flow = Flow(region, source.log, target.log, settings, rules, mirror.homes.all(), factor)
+            flow = Flow(region, source.log, target.log, settings, residency, rules, homes, factor)
             await self._visit(source, partial(self._examine_flow, flow, source, target))
         flows_into = Counter(row["target"] for row in self._report.topics[first_topic:])
         for name in (name for name, count in flows_into.items() if count > 1):

@@ -17,11 +17,11 @@ from dwcp.node.secrets import load_token
 from schemas.errors import ConfigError
 from streams.ownership.assignment import Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
-from streams.security.residency import Residency
 from streams.web.server.access import Access, AccessSettings, Right
 from streams.web.server.bounds import SMALL_WRITES_MAX, WebLimits
 from streams.web.server.forwarding import Neighbours
 from streams.web.server.guard import Guard
+from streams.web.server.residency import AnswerGate
 from transport.aio.reloaded import Reloaded
 
 log = structlog.get_logger(__name__)
@@ -154,8 +154,8 @@ def neighbours_of(
     credentials: WebCredentials,
     owners: Callable[[], Mapping[int, Owner]],
     moves: RebalanceSignal,
-    nodes: Callable[[], Mapping[str, Sequence[Owner]]] = dict,
-    residency: Residency | None = None,
+    nodes: Callable[[], Mapping[str, Sequence[Owner]]],
+    gate: AnswerGate,
 ) -> Neighbours:
     """Return how to reach the region's other nodes; see `Neighbours`."""
     web = config.web
@@ -169,7 +169,7 @@ def neighbours_of(
         tokens.get(Right.WRITE, lambda: None),
         web.regions,
         config.region,
-        residency or Residency(),
+        gate,
         nodes,
         config.web_url,
     )

@@ -28,12 +28,9 @@ def make_baselines(node: Node, senders: Sequence[OutboundSettings], erasures: Le
         chain_max=limits.chain_max,
         is_automatic=config.has_automatic_baselines,
     )
-    residency = node.restrictions.residency
-    baselines = Baselines(
-        config.region, config.node_name, node.log, senders, settings, residency, erasures.last_cuts
-    )
-    baselines.lease = node.restrictions.lease
-    return baselines
+    residency, lease = node.membership.residency, node.membership.lease
+    name, cuts = config.node_name, erasures.last_cuts
+    return Baselines(config.region, name, node.log, senders, settings, residency, lease, cuts)
 
 
 def add_baselines(node: Node, server: Server, baselines: Baselines) -> None:

@@ -37,6 +37,7 @@ class Fallbacks:
     def __init__(self, config: RegionConfig, exchange: Exchange, mirror: Mirror | None) -> None:
         self._mirror = mirror
         self._exchange = exchange
+        self._membership = exchange.membership
         self._after_s = after_s = config.fallback.after_s
         self._has_state = config.state.enabled
         self._clients = {
@@ -59,15 +60,15 @@ class Fallbacks:
         }
         relayed = {
             peer: {"state": "relayed", "error": "", "relay": relay}
-            for peer, relay in self._exchange.relays().items()
+            for peer, relay in self._exchange.router.relays().items()
         }
-        linked = sorted(self._exchange.peers.linked)  # also those that joined meanwhile
+        linked = sorted(self._membership.peers.linked)  # also those that joined meanwhile
         return {peer: (found | relayed).get(peer, absent) for peer in linked}
 
     def problems(self, severity: Severity) -> Iterator[Problem]:
         """Name the fallbacks that are needed, with `severity`, and warn of doubtful ones."""
-        relays = self._exchange.relays()
-        for peer in sorted(self._exchange.peers.linked):
+        relays = self._exchange.router.relays()
+        for peer in sorted(self._membership.peers.linked):
             status = self._fallbacks[peer].status if peer in self._fallbacks else None
             link = (link_with(peer),)
             problem = partial(Problem, "links", needs=link, breaks=link)
@@ -93,7 +94,7 @@ class Fallbacks:
         """Find a wrong address or login before the link fails."""
         retries = Retries("fallback.unverified", on=Exception, has_own_status=True, peer=peer)
         while True:
-            if peer in self._exchange.peers.linked:
+            if peer in self._membership.peers.linked:
                 with retries.attempt():
                     await self._try(peer)
                     self._doubts.pop(peer, None)
@@ -111,7 +112,7 @@ class Fallbacks:
                 raise LogUnavailableError(f"its login lacks READ on {STATE}")
 
     def _is_cut_off(self, peer: str) -> bool:
-        return peer in self._exchange.peers.linked and not self._exchange.has_session(peer)
+        return peer in self._membership.peers.linked and not self._membership.has_session(peer)
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -120,7 +121,7 @@ class Fallbacks:
         jobs: list[Work] = [*(fallback.run for fallback in self._fallbacks.values()), exchange.run]
         jobs += [partial(self._keep_trying, peer) for peer in self._clients]
         if mirror is not None:
-            jobs.append(partial(mirror_through_tunnels, mirror, exchange))
+            jobs.append(partial(mirror_through_tunnels, mirror, self._membership))
             for peer, log in self._logs.items():
                 when = (self._after_s, partial(self._is_cut_off, peer))
                 jobs.append(partial(copy_from_kafka, mirror, peer, log, *when))

@@ -76,7 +76,7 @@ class FirstLink:
     async def load(self) -> None:
         """Read or write the notes, after the directory and before any link; raises `LogError`."""
         exchange = self._exchange
-        if not self._notes and exchange.directory.entries.keys() <= {exchange.region}:
+        if not self._notes and exchange.membership.directory.entries.keys() <= {exchange.region}:
             await self._view.save({PREFIX + _AWAITED: True})
         self._is_made = self._is_noted or _AWAITED not in self._notes
 
@@ -154,7 +154,7 @@ class FirstLink:
     def _is_absent(self, peer: str) -> bool:
         """Tell whether all addresses of a peer have failed, and it has never answered."""
         states = {link.state for link in self._outgoing() if link.peer == peer}
-        return states <= {"down", "refused"} and peer in self._exchange.unanswered
+        return states <= {"down", "refused"} and peer in self._exchange.membership.unanswered
 
     def _outgoing(self) -> Iterator[SenderStatus]:
         return (sender.status for sender in self._senders.senders)

@@ -6,18 +6,17 @@ from functools import partial
 
 from dwcp.config.region import RegionConfig
 from dwcp.node.health.restrictions import federation_problems, name_problems
+from streams.federation.io.membership import Membership
+from streams.federation.standings import PRESENT
 from streams.links.channel import InboundFactory, OutboundFactory
 from streams.mirror.mirror import Mirror
-from streams.mirror.model.departure import Departure, Departures
 from streams.mirror.routes import tunnel as tunnelled
 from streams.mirror.routes.link import MirrorReceiver, MirrorSender
 from streams.monitoring.problems import Problem
 from streams.move.channel import ImageReceiver, ImageSender
 from streams.move.mover import Mover
-from streams.security.io.region_restrictions import RegionRestrictions
 from streams.security.rule_checks import without_tables
 from streams.state.gossip.exchange import Exchange, ExchangeSettings
-from streams.state.gossip.origins import PRESENT, Standing
 from streams.state.gossip.peer_kafkas import CallerCheck, DialledCheck, PeerKafkas
 from streams.state.gossip.receiving.receiver import StateReceiver
 from streams.state.gossip.routes import OriginPartition
@@ -25,7 +24,6 @@ from streams.state.gossip.sending.sender import StateSender
 from streams.state.gossip.status import silence
 from streams.state.partitions.transaction_monitor import TransactionMonitor
 from streams.state.repair.channel import VerifyClient, VerifyServer
-from streams.state.repair.verifier import Verifier
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,28 +34,11 @@ class LinkChannels:
     outbound: list[OutboundFactory]
 
 
-def departures(exchange: Exchange) -> Departures:
-    """Return the regions that a command or the configuration keeps from linking with ours."""
-    peers = exchange.peers
-    absent = {}
-    for region, standing in exchange.standings.items():
-        if standing is Standing.EVICTED:
-            absent[region] = Departure.EVICTED
-        elif region in peers.left:
-            absent[region] = Departure.LEFT
-        elif region in peers.known:
-            continue
-        elif standing is Standing.LEFT:
-            absent[region] = Departure.REMOVED if peers.members_only else Departure.UNLISTED
-        elif peers.members_only:
-            absent[region] = Departure.DISTANT
-    return absent
-
-
 def link_channels(
-    exchange: Exchange, kafkas: PeerKafkas, verifier: Verifier, mover: Mover, mirror: Mirror | None
+    exchange: Exchange, kafkas: PeerKafkas, mover: Mover, mirror: Mirror | None
 ) -> LinkChannels:
     """Return the channels of the features that are enabled."""
+    verifier = exchange.verifier
     pairs: list[tuple[InboundFactory, OutboundFactory]] = [
         (partial(CallerCheck, kafkas), partial(DialledCheck, kafkas)),  # before an id is stored
         (partial(StateReceiver, exchange), partial(StateSender, exchange, exchange.log)),
@@ -69,36 +50,33 @@ def link_channels(
     return LinkChannels([inbound for inbound, _ in pairs], [outbound for _, outbound in pairs])
 
 
-async def mirror_through_tunnels(mirror: Mirror, exchange: Exchange) -> None:
+async def mirror_through_tunnels(mirror: Mirror, membership: Membership) -> None:
     """Exchange control topics with regions that are not neighbours, until cancelled."""
-    exchange.tunnels.services[tunnelled.SERVICE] = partial(tunnelled.serve, mirror)
-    await tunnelled.take_from_distant(mirror, exchange.distant_regions, exchange.tunnels.open)
+    membership.tunnels.services[tunnelled.SERVICE] = partial(tunnelled.serve, mirror)
+    await tunnelled.take_from_distant(mirror, membership.distant_regions, membership.tunnels.open)
 
 
-def exchange_settings(config: RegionConfig, restrictions: RegionRestrictions) -> ExchangeSettings:
+def exchange_settings(config: RegionConfig) -> ExchangeSettings:
     """Return how a node exchanges state with other regions."""
     return ExchangeSettings(
         flush_ms=config.link.flush_ms,
-        residency=restrictions.residency,
-        lease=restrictions.lease,
-        relays=config.fallback.relays,
-        is_gossip_enabled=config.gossip.enabled,
+        verify_interval_s=config.state.verify_interval_s,
         drop_excluded=config.state.drop_excluded,
     )
 
 
-def rule_problems(config: RegionConfig, exchange: Exchange) -> Iterator[Problem]:
+def rule_problems(config: RegionConfig, membership: Membership) -> Iterator[Problem]:
     """Check the region's residency rules against what is known of other regions."""
-    own = without_tables(exchange.settings.residency.restrictions, config.restrictions)
+    own = without_tables(membership.residency.restrictions, config.restrictions)
     others = {
         name: entry.restrictions
-        for name, entry in exchange.directory.entries.items()
-        if exchange.standings.get(name) in PRESENT
+        for name, entry in membership.directory.entries.items()
+        if membership.standings.get(name) in PRESENT
     }
     yield from federation_problems(config.region, own, others)
     read_directly = {*config.fallback.kafka, *config.mirror.sources}
-    known = {config.region, *exchange.standings, *read_directly, *config.web.regions}
-    known |= exchange.uncounted
+    known = {config.region, *membership.standings, *read_directly, *config.web.regions}
+    known |= membership.uncounted
     yield from name_problems(own, known)
 
 

@@ -1,9 +1,8 @@
 """What a module of a node is, and what it is given."""
 
-import socket
 from collections.abc import Iterable
 from contextlib import AsyncExitStack
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from typing import Any
 
 from aiohttp import web
@@ -13,15 +12,15 @@ from connectors.supervisor import Fail
 from dwcp.config.region import RegionConfig
 from dwcp.node.health.headroom import StateShare
 from dwcp.node.health.outages import Silence
+from dwcp.node.row_rules import RowRules
+from streams.federation.io.membership import Membership
 from streams.federation.peers import Peers
 from streams.monitoring.outages import Standby
 from streams.monitoring.problems import Problem
 from streams.monitoring.takeovers import TakenHome
 from streams.ownership.assignment import Member
 from streams.ownership.io.rebalance_signal import RebalanceSignal
-from streams.security.announcements import Announcement
 from streams.security.io.region_restrictions import RegionRestrictions
-from streams.security.kafka_access import group_of
 from streams.settings_topic import SettingsView
 from streams.web.console import Sources
 from streams.web.server.forwarding import Forwarder, Neighbours
@@ -31,38 +30,34 @@ Json = dict[str, Any]
 
 @dataclass(slots=True)
 class Node:
-    """What all modules of a node share.
+    """What all modules of a node share; see `dwcp.node.foundation`.
 
     Attributes:
         client: aiokafka's settings for the region's Kafka; `log` is connected by them.
         settings: The view of `dwcp.settings`; it is followed before any module starts.
-        peers: The neighbouring regions; they may come and go.
+        restrictions: What all nodes of the region keep from other regions.
+        row_rules: What follows from those for the rows of tables.
+        membership: All regions, their standing and their rules; for whatever guards data.
         fail: Told of errors that must end the node.
         rebalances: Signalled whenever the node's state partitions change.
         replication_factor: Of new topics; known before any module is loaded.
-        restrictions: What all nodes of the region keep from other regions.
     """
 
     config: RegionConfig
     client: Json
     log: KafkaLog
     settings: SettingsView
-    peers: Peers
+    restrictions: RegionRestrictions
+    row_rules: RowRules
+    membership: Membership
     fail: Fail
     rebalances: RebalanceSignal = field(default_factory=RebalanceSignal)
     replication_factor: int = 1
-    restrictions: RegionRestrictions = field(init=False)
 
-    def __post_init__(self) -> None:
-        config = self.config
-        own = Announcement(
-            node=config.node_name,
-            group=config.group.id or group_of(config.region),
-            host=socket.gethostname(),
-            url=config.web_url,
-            **asdict(config.restrictions),
-        )
-        self.restrictions = RegionRestrictions(own, self.settings)
+    @property
+    def peers(self) -> Peers:
+        """The neighbouring regions; they may come and go."""
+        return self.membership.peers
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,6 @@ import contextlib
 import socket
 import time
 from collections.abc import AsyncIterator, Iterable, Iterator
-from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -20,6 +19,7 @@ from connectors.supervisor import Supervisor, in_module, running, supervised
 from dwcp.config.region import RegionConfig
 from dwcp.node.access import kafka_client, neighbours_of, web_credentials, web_guard
 from dwcp.node.app_settings import app_settings, console_settings
+from dwcp.node.foundation import build_foundation
 from dwcp.node.health.certificates import web_certificate_problems
 from dwcp.node.health.credentials import credential_problems, plain_address_problems
 from dwcp.node.health.foreign_clusters import foreign_kafka_problems
@@ -30,8 +30,8 @@ from dwcp.node.health.readiness import not_ready
 from dwcp.node.health.reporters import Reporters
 from dwcp.node.health.siblings import SiblingProbe
 from dwcp.node.memory import MemoryUse, memory_json, memory_problems
-from dwcp.node.mirror import announce_mirror
-from dwcp.node.module import Json, Module, Node, Server
+from dwcp.node.mirror import announce_mirror, make_mirror
+from dwcp.node.module import Json, Module, Server
 from dwcp.node.modules import build_modules, modules_on
 from dwcp.node.out_of_memory import exit_if_out_of_memory, guard_tasks
 from dwcp.node.own_broker import own_broker
@@ -42,13 +42,11 @@ from dwcp.node.status import idle_status
 from schemas.addresses import join_address
 from schemas.errors import ConfigError
 from schemas.kernels import kernel_name
-from streams.federation.peers import Peers
 from streams.monitoring.health import Verdict, module_health, task_problems, verdict_of
 from streams.monitoring.outages import Standby
 from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
 from streams.ownership.assignment import CAPABILITIES, Assignment, Member, Owner
 from streams.ownership.namesakes import describe, distinct_name
-from streams.settings_topic import SettingsView
 from streams.web import faust_pages, routes
 from streams.web.api.node import AUDIT
 from streams.web.api.operation import Answerer
@@ -58,6 +56,7 @@ from streams.web.modules import add_off_routes
 from streams.web.server.audit import Auditor
 from streams.web.server.dispatcher import bind, dispatcher_of
 from streams.web.server.forwarding import Forwarder
+from streams.web.server.residency import ResidencyGate
 from streams.worker.app import (
     build_app,
     follow_assignment,
@@ -99,14 +98,7 @@ class RegionNode:
         self._bootstrap: str = client["bootstrap_servers"]
         timeout_ms = round(config.group.transaction_timeout_s * 1_000)
         self._log = KafkaLog(client, transaction_timeout_ms=timeout_ms)
-        peers = Peers(
-            config.region,
-            config.peer_addresses,
-            members_only=config.link.members_only,
-            has_links=config.link.enabled,
-        )
-        self._node = Node(config, client, self._log, SettingsView(self._log), peers, self._fail)
-        self._build_modules()
+        self._build_modules(client)
         self._guard = web_guard(config, self._web_credentials)
         self._siblings = SiblingProbe(takes_certificates=config.web.tls.ca is not None)
         self._plain_addresses = plain_address_problems(config)
@@ -226,9 +218,12 @@ class RegionNode:
                 async with asyncio.timeout(MEMORY_S):
                     await self._node.rebalances.next().wait()
 
-    def _build_modules(self) -> None:
+    def _build_modules(self, client: Json) -> None:
+        self._node = node = build_foundation(self._config, client, self._log, self._fail)
         with collecting(self._credentials):
-            self._modules = build_modules(self._node)
+            # Also while it is off: the topics that it once mirrored keep their origins' rules.
+            self._mirror = make_mirror(node)
+            self._modules = build_modules(node, self._mirror)
         self._probe = SettingsProbe(self._node.settings)
         self._lost_settings = LostSettings(self._node.settings)
 
@@ -238,9 +233,7 @@ class RegionNode:
             log.info("state.partition_count_kept", used=count, configured=state.partition_count)
             state = state.model_copy(update={"partition_count": count})
             self._config = self._config.model_copy(update={"state": state})
-            unsubscribed = SettingsView(self._log)
-            self._node = replace(self._node, config=self._config, settings=unsubscribed)
-            self._build_modules()
+            self._build_modules(self._node.client)
 
     async def _load(self) -> None:
         if self._config.state.keep_partition_count:
@@ -306,7 +299,7 @@ class RegionNode:
                 module.rename(distinct_name(own, socket.gethostname(), self._namesakes))
 
     def _build_server(self) -> Server:
-        config = self._config
+        config, membership = self._config, self._node.membership
         app = build_app(app_settings(config, self._bootstrap), self._member, self._log)
         neighbours = neighbours_of(
             config,
@@ -314,10 +307,16 @@ class RegionNode:
             partial(owners, app),
             self._node.rebalances,
             partial(nodes, app),
-            self._node.restrictions.residency,
+            ResidencyGate(membership, self._mirror.gate.copy_refusal),
         )
         cheap = [module for module in self._modules if module.has_cheap_status]
-        console = Sources(app, config.region, partial(self._status_of, cheap), self.verdict)
+        console = Sources(
+            app,
+            config.region,
+            partial(self._status_of, cheap),
+            self.verdict,
+            evicted=membership.evicted,
+        )
         server = Server(app, neighbours, Forwarder(neighbours), console)
         registry = CollectorRegistry()
         registry.register(StatusCollector(self.status))

@@ -10,6 +10,7 @@ from schemas.errors import LogError
 from streams import topics
 from streams.consensus.io.region_keys import RegionKeys
 from streams.consensus.scopes import Scope
+from streams.federation.standings import Standing
 from streams.mirror.model.copy_status import longest, total
 from streams.mirror.model.readiness_rows import (
     Finding,
@@ -24,7 +25,6 @@ from streams.monitoring.ages import AGE_S_MAX
 from streams.service_logs.io.readiness import PromotionCheck
 from streams.service_logs.io.service import ServiceLogs
 from streams.state.gossip.exchange import Exchange
-from streams.state.gossip.origins import Standing
 from streams.state.gossip.status import origins_json
 from streams.web.api.console import OVERVIEW
 from streams.web.server.forwarding import KNOWN_S, Forwarder
@@ -87,7 +87,7 @@ class ServiceSurvey:
     def _state_rows(self, arrivals: defaultdict[str, list[_Arrival]]) -> Iterator[StateReadiness]:
         exchange = self._exchange
         region = exchange.region
-        others = sorted(exchange.standings.keys() - set(exchange.evicted()))
+        others = exchange.membership.others()
         if self._forwarder.lacks_state_nodes:
             reason = f"no running node of {region} has state.enabled"
             for origin in others:
@@ -101,7 +101,7 @@ class ServiceSurvey:
 
     def _incoming(self, origin: str, arrivals: Sequence[_Arrival]) -> StateReadiness:
         region = self._exchange.region
-        standing = self._exchange.standings[origin]
+        standing = self._exchange.membership.standings[origin]
         if standing is not Standing.ACTIVE:
             reason = f"{origin} has left" if standing is Standing.LEFT else _kept(origin)
             return self._row(finding(origin, region, Verdict.NOT_MIRRORED, reason))
@@ -124,16 +124,16 @@ class ServiceSurvey:
     def _outgoing(self, target: str) -> StateReadiness:
         """Stands in for the target's own row: only that region knows what it has applied."""
         exchange = self._exchange
-        if not exchange.settings.is_replicated:
+        if not exchange.membership.is_replicated:
             verdict, reason = Verdict.NOT_MIRRORED, _kept(exchange.region)
-        elif exchange.standings[target] is Standing.LEFT:
+        elif exchange.membership.standings[target] is Standing.LEFT:
             verdict, reason = Verdict.NOT_MIRRORED, f"{target} has left"
         else:
             verdict, reason = Verdict.UNKNOWN, f"no node of {target} has reported it"
         return self._row(finding(exchange.region, target, verdict, reason))
 
     def _row(self, judged: Finding, age_s: float | None = None) -> StateReadiness:
-        entry = self._exchange.directory.entries.get(judged["from"])
+        entry = self._exchange.membership.directory.entries.get(judged["from"])
         target = judged["to"]
         withheld = sorted(entry.residency.kept_from(target)) if entry and target else []
         return {**judged, "seconds_at_risk": age_s, "withheld": withheld}

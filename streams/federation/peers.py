@@ -86,6 +86,11 @@ class Peers:
         return frozenset(name for name, peer in self.known.items() if peer.state != EVICTED)
 
     @property
+    def evicted(self) -> frozenset[str]:
+        """Those that are gone for good."""
+        return self.left - self.members
+
+    @property
     def listed(self) -> frozenset[str] | None:
         """The only ones that may come in; None for all that have not left."""
         return frozenset(self.linked) if self.members_only else None

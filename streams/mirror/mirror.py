@@ -10,6 +10,7 @@ from connectors.log import Log
 from connectors.timing import wall_ms
 from schemas.errors import DwcpError, LogUnavailableError, first_error
 from schemas.registry import Record
+from streams.federation.io.membership import Membership
 from streams.links.control import MIRROR, LinkControl
 from streams.links.io.queries import Queries
 from streams.mirror.cutover.acl_watch import AclWatch
@@ -46,7 +47,7 @@ from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.store import RuleStore
 from streams.mirror.rules.stored import RULES, RuleLoader
-from streams.mirror.rules.topic_gate import TopicGate, Use
+from streams.mirror.rules.topic_gate import TopicGate
 from streams.mirror.settings import MirrorSettings
 from streams.mirror.sharing.selection import Label, Selection
 from streams.mirror.sharing.workload import Workload
@@ -68,6 +69,7 @@ from streams.mirror.topics.origin_upkeep import OriginUpkeep
 from streams.mirror.topics.restorer import Restorer
 from streams.mirror.translation.translator import Translator
 from streams.ownership.assignment import CAPABILITIES, Assignment
+from streams.security.io.lease import Confirm
 from streams.settings_topic import SettingsView
 
 TUNNEL_WINDOW_BYTES: Final = 1 << 20  # tunnels share the connection that carries heartbeats
@@ -81,7 +83,6 @@ class Mirror:
     Attributes:
         replication_factor: Of topics that we create.
         gate: Says what of this region's topics may go where.
-        federation: Returns all other regions and their rules, also those that are not peers.
         label: Tells the consumer group what the node's file selects.
         has_joined: Whether the node is in its region's consumer group, with no outdated member.
     """
@@ -90,6 +91,7 @@ class Mirror:
         self,
         settings: MirrorSettings,
         log_: Log,
+        membership: Membership,
         rules: Iterable[Rule] = (),
         homes: Iterable[Home] = (),
         view: SettingsView | None = None,
@@ -99,7 +101,7 @@ class Mirror:
         self.log = log_
         self.replication_factor = 1
         self.has_joined = True
-        self.federation: Callable[[], Federation] = dict
+        self.membership = membership
         self.homes = Homes(homes)
         self.rules = Rules(rules, settings.always)
         selection = Selection(self.rules.configured, settings.flows)
@@ -111,7 +113,7 @@ class Mirror:
         self.rule_store = RuleStore(
             region, log_, view, self.rules, has_registry=settings.registry is not None
         )
-        self.marks = MarkStore(view, self.rules, self._federation)
+        self.marks = MarkStore(view, self.rules, self.federation)
         self.gate = self._open_gate()
         self.known_clusters = KnownClusters(view)
         self._acls = AclStore(log_, view)
@@ -126,7 +128,7 @@ class Mirror:
         copies = self.copies = Copies(self._tasks)
         self.own_ids = OwnIds(region, settings.registry, self.rules, self._origin_of)
         self.inspector = Inspector(
-            region, log_, Queries(settings.lease), self.gate.refusal, self.own_ids.add_to
+            region, log_, Queries(membership.lease), self.gate.refusal, self.own_ids.add_to
         )
         self.tables = Tables(self.inspector, self.rules, self._translate_schemas)
         translator = Translator(
@@ -162,7 +164,9 @@ class Mirror:
         self.offset_lookup = OffsetLookup(log_, self.rules, translator)
         self.verification_plan = partial(verification_plan, log_, stores, self.rules, copies)
         self._lags = PeerLags(log_, self._workload)
-        self.status = MirrorStatus(region, log_, self._tasks, self._lags, self._targets)
+        self.status = MirrorStatus(
+            region, log_, self._tasks, self._lags, self._targets, membership.departures
+        )
         self._trim_check = TrimCheck(view, self.inspector, self._tasks)
         self._schema_ids = KnownIds()
         self._mirrormaker_topics: dict[tuple[str, str], MirrorMakerTopic] = {}
@@ -213,7 +217,7 @@ class Mirror:
         transit: Sequence[str] = (),
     ) -> None:
         """Serve a node of another region; `begun` is told who takes its messages."""
-        settings = replace(self.source_settings(), confirm=self.settings.lease.guard())
+        settings = self.source_settings(self.membership.lease.guard())
         if transit:
             settings = replace(
                 settings, transit=transit, groups=None, window_bytes=TUNNEL_WINDOW_BYTES
@@ -229,8 +233,8 @@ class Mirror:
             await self._origin_upkeep.load()  # which of our topics are copies, and of what
             await source.run()
 
-    def source_settings(self) -> SourceSettings:
-        """Return what a session that serves this region's topics begins with."""
+    def source_settings(self, confirm: Confirm) -> SourceSettings:
+        """Return what a session begins with; it awaits `confirm` between reading and sending."""
         settings = self.settings
         return SourceSettings(
             settings.has_window,
@@ -240,7 +244,12 @@ class Mirror:
             self.gate,
             self.group_sync,
             settings.registry,
+            confirm=confirm,
         )
+
+    def federation(self) -> Federation:
+        """Return all other regions and their rules, also those that are not peers."""
+        return self.membership.residencies()
 
     def gate_of(self, source: str, marks: MarkStore, peers: Collection[str]) -> TopicGate:
         """Return the gate for another region's cluster that this node reads directly."""
@@ -324,22 +333,9 @@ class Mirror:
         return self.rules.origin_of(topic, self.settings.region, self.settings.peers)
 
     def _open_gate(self) -> TopicGate:
-        settings = self.settings
-        residency = settings.residency
-        inherited = self.marks.origins.rules
-        gate = TopicGate(
-            settings.region, residency, self.rules, inherited, settings.peers, self._federation
-        )
-
-        def copy_refusal(topic: str, target: str) -> str:
-            is_copy = inherited.of(topic) or gate.has_missed_rule(topic)
-            return gate.refusal(topic, target, Use.SUMMARY) if is_copy else ""
-
-        residency.copy_refusal = copy_refusal  # for other regions' requests over HTTP
-        return gate
-
-    def _federation(self) -> Federation:
-        return self.federation()  # the links replace it after the mirror is made
+        region, peers = self.settings.region, self.settings.peers
+        residency, inherited = self.membership.residency, self.marks.origins.rules
+        return TopicGate(region, residency, self.rules, inherited, peers, self.federation)
 
     def _targets(self) -> set[str]:
         return {*self.settings.peers, *self.federation()}

@@ -5,9 +5,7 @@ from dataclasses import dataclass, field
 
 from streams.mirror.protocol.mirrormaker_records import MirrorMakerTopics
 from streams.mirror.registry.client import Registry
-from streams.security.io.lease import Lease
 from streams.security.kafka_access import group_of
-from streams.security.residency import Residency
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,7 +19,6 @@ class MirrorSettings:
         window_bytes: What may be under way of one class of traffic and not yet durable.
         flush_s: Least time between small reads of a session.
         commit_s: Least time between transactions.
-        residency: What must not leave the region.
         always: Topics of ours that are taken from every region, without a rule.
         registry: The region's Schema Registry, if it has one.
         adapts_encoding: Let each link choose its encoding, instead of `has_window`.
@@ -32,7 +29,6 @@ class MirrorSettings:
         group_id: Its consumer group, unless that is the region's.
         has_strimzi: Strimzi's User Operator may manage the clusters' ACLs.
         adapts_window: Let `window_bytes` grow with a link's bandwidth x delay, or a target's rate.
-        lease: Keeps `residency` recent enough to send by.
     """
 
     region: str
@@ -42,7 +38,6 @@ class MirrorSettings:
     window_bytes: int = 16 << 20
     flush_s: float = 0.01
     commit_s: float = 0.1
-    residency: Residency = field(default_factory=Residency)
     always: tuple[str, ...] = ()
     registry: Registry | None = None
     adapts_encoding: bool = False
@@ -53,7 +48,6 @@ class MirrorSettings:
     group_id: str = ""
     has_strimzi: bool = False
     adapts_window: bool = False
-    lease: Lease = field(default_factory=Lease)
 
     def follows_rules_for(self, source: str) -> bool:
         """Tell whether a source's stored rules hold here, or only for other files' processes."""

@@ -45,13 +45,16 @@ class Mover:
     Args:
         folder: Images are read and written below it; None: nothing is moved.
         peers: Other regions.
-
-    Attributes:
         ask_capacity: Tells a dry run what its link can carry.
     """
 
-    def __init__(self, folder: Path | None, peers: Collection[str]) -> None:
-        self.ask_capacity: AskCapacity = unknown_capacity
+    def __init__(
+        self,
+        folder: Path | None,
+        peers: Collection[str],
+        ask_capacity: AskCapacity = unknown_capacity,
+    ) -> None:
+        self._ask_capacity = ask_capacity
         self._folder = folder
         self._peers = peers
         self._halves = Halves(folder)
@@ -206,7 +209,7 @@ class Mover:
             self._tally.note_end(move)
 
     async def _estimate(self, move: MoveStatus) -> None:
-        answer = await self.ask_capacity(move.order.to, Question(transfer_bytes=move.size_bytes))
+        answer = await self._ask_capacity(move.order.to, Question(transfer_bytes=move.size_bytes))
         if answer.capacity is not None and answer.capacity.is_limit:
             move.transfer_s = round(move.size_bytes / answer.capacity.bytes_s, 1)
         if answer.obstacle:

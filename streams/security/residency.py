@@ -4,7 +4,7 @@ A change that a peer must not have leaves a gap in its record that says nothing,
 keep their place in the log. Pure.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import Final, Self
 
@@ -42,10 +42,8 @@ class Residency:
     Attributes:
         restrictions: What binds now. It can change, so do not keep a verdict.
         listeners: Called after each change.
-        federation: Returns all other regions, each with its rules if it has announced them.
-        copy_refusal: Given a topic and a region, returns why the rules that the topic has
-            inherited as a copy keep it from there.
-        copy_notices: Tell of such rules while `dwcp.settings` cannot be read; else empty.
+        copy_notices: Tell of the rules that copies have inherited, while `dwcp.settings` cannot be
+            read; else empty.
     """
 
     def __init__(
@@ -57,8 +55,6 @@ class Residency:
         is_replicated: bool = True,
     ) -> None:
         self.listeners: list[Callable[[], None]] = []
-        self.federation: Callable[[], Mapping[str, Residency | None]] = dict
-        self.copy_refusal: Callable[[str, str], str] = lambda _topic, _target: ""
         self.copy_notices: CopyNotices = {}
         self._set(Restrictions(topics or {}, key_spaces or {}, clear_text, is_replicated))
 
@@ -121,28 +117,6 @@ class Residency:
     def may_mention(self, peer: str, entity_id: str) -> bool:
         """Tell whether a caller's request for an entity may be passed to a region."""
         return not self._refusal(Mention(key_space_of(entity_id)), peer)
-
-    def held_refusal(
-        self, content: gate.Content, target: str, writers: Collection[str] = ()
-    ) -> str:
-        """Return why content that any region may have written must not go to one; empty if it may.
-
-        The rules of all regions count. `state.replicated` covers every entity, so another region's
-        counts only for `State.ANY`, or if that region is among the content's `writers`.
-        """
-        if text := self._refusal(content, target):
-            return text
-        if isinstance(content, Topic) and (text := self.copy_refusal(content.name, target)):
-            return text
-        for origin, rules in sorted(self.federation().items()):
-            if rules is None or origin == target:
-                continue
-            binding = replace(rules.restrictions, clear_text=())  # that has never come here
-            if content is not State.ANY and origin not in writers:
-                binding = replace(binding, is_replicated=True)
-            if refusal := gate.refusal(binding, content, target):
-                return f"{refusal} (a rule of {origin})"
-        return ""
 
     def kept_from(self, peer: str | Target) -> list[str]:
         """Return the key-spaces whose changes become gaps for a region, even if encrypted."""

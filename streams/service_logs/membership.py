@@ -18,7 +18,7 @@ class Message(BaseModel):
     model_config = ConfigDict(frozen=True, defer_build=True)
 
 
-class Membership(Message):
+class LogMembership(Message):
     """Stored in each region of a log. It only grows, so nodes can merge it in any order.
 
     Attributes:
@@ -31,9 +31,9 @@ class Membership(Message):
     members: frozenset[str] = frozenset()
     residency: Mapping[str, frozenset[str] | None] = {}
 
-    def merge(self, other: "Membership") -> "Membership":
+    def merge(self, other: "LogMembership") -> "LogMembership":
         """Return what both know; the other's residency rules replace ours."""
-        return Membership(
+        return LogMembership(
             epoch=max(self.epoch, other.epoch),
             members=self.members | other.members,
             residency={**self.residency, **other.residency},
@@ -96,7 +96,7 @@ class Holding(Message):
 
     is_supported: bool
     has_plain_log: bool
-    membership: Membership
+    membership: LogMembership
     copies: tuple[Copy, ...] = ()
     has_room: bool = True
 
@@ -108,9 +108,9 @@ class Survey(Message):
     unreachable: Mapping[str, str]
 
     @property
-    def membership(self) -> Membership:
+    def membership(self) -> LogMembership:
         """All that they know."""
-        merged = Membership()
+        merged = LogMembership()
         for holding in self.holdings.values():
             merged = holding.membership.merge(merged)
         return merged

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.history import History
-from streams.service_logs.membership import Membership, Message
+from streams.service_logs.membership import LogMembership, Message
 
 PROGRESS_TAG: Final = b"p"  # a `Notice` begins with a brace
 _LAYOUT: Final = struct.Struct(">q8sIqq")
@@ -66,5 +66,5 @@ class Notice(Message):
     """
 
     log: str
-    membership: Membership
+    membership: LogMembership
     epochs: frozenset[Epoch]

@@ -8,11 +8,12 @@ import structlog
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
+from streams.federation.gaps import Gaps
+from streams.federation.io.membership import Membership
 from streams.federation.io.senders import PeerSenders
 from streams.federation.peers import EVICTED, LEFT, Peer, Peers
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.status import directory_json
-from streams.state.repair.rulebook import Gaps
 from streams.web.api import peers as api
 from streams.web.api.fields import Query
 from streams.web.server.call import Call
@@ -25,14 +26,14 @@ def add_routes(
     app: web.Application, senders: PeerSenders, exchange: Exchange, *, can_link: bool
 ) -> None:
     """Add the routes; `can_link` says whether peers can reach this node."""
-    region = exchange.region
+    region, membership = exchange.region, exchange.membership
     peers = senders.peers
 
     async def show(_: Call) -> object:
         return {
             "region": region,
             "peers": [
-                _row(name, peer, senders, is_tentative=name in exchange.uncounted)
+                _row(name, peer, senders, is_tentative=name in membership.uncounted)
                 for name, peer in sorted(peers.known.items())
             ],
             "taking_state": exchange.transfers.to_json(),
@@ -41,7 +42,7 @@ def add_routes(
         }
 
     async def join(call: Call[Query, api.JoinRequest]) -> object:
-        name, peer = call.body.region, _joined(call.body, exchange)
+        name, peer = call.body.region, _joined(call.body, membership)
         if not can_link:
             remedy = "this region has no link port: set link.listen and link.tls, and restart"
             raise InvalidChangeError("region", name, remedy)
@@ -49,18 +50,18 @@ def add_routes(
 
     async def leave(call: Call[Query, api.NamedRegion]) -> object:
         name = call.body.region
-        if _known(name, peers, exchange.standings).state == EVICTED:
+        if _known(name, peers, membership.standings).state == EVICTED:
             raise InvalidChangeError("region", name, "it was evicted already")
         return await change(name, peers.in_state(name, LEFT))
 
     async def evict(call: Call[Query, api.EvictionRequest]) -> object:
         name = call.body.region
-        _known(name, peers, exchange.standings)
+        _known(name, peers, membership.standings)
         if call.body.if_silent and _answers(name, senders, exchange):
             remedy = "it still answers: stop its nodes, or use `dwcp federation leave`"
             raise InvalidChangeError("region", name, remedy)
         answer = await change(name, Peer(state=EVICTED))
-        await exchange.store.save_with({name: Gaps(is_given_up=call.body.accept_missing)})
+        await membership.store.save_with({name: Gaps(is_given_up=call.body.accept_missing)})
         return answer
 
     async def change(name: str, stored: Peer) -> object:
@@ -75,13 +76,13 @@ def add_routes(
     bind(app, api.EVICT, evict)
 
 
-def _joined(asked: api.JoinRequest, exchange: Exchange) -> Peer:
+def _joined(asked: api.JoinRequest, membership: Membership) -> Peer:
     """Return what to store of a region that joins. One that counts already goes on counting."""
-    peers, name = exchange.peers, asked.region
+    peers, name = membership.peers, asked.region
     if asked.from_file:
         return peers.joined_from_file(name, asked.addresses)
-    peer = peers.joined(name, asked.addresses, exchange.standings.keys() - exchange.evicted())
-    counted = exchange.standings.keys() | (peers.known.keys() - peers.tentative)
+    peer = peers.joined(name, asked.addresses, membership.others())
+    counted = membership.standings.keys() | (peers.known.keys() - peers.tentative)
     return replace(peer, is_tentative=True) if asked.is_tentative and name not in counted else peer
 
 
@@ -109,4 +110,4 @@ def _answers(region: str, senders: PeerSenders, exchange: Exchange) -> bool:
     states = {sender.status.state for sender in senders.senders if sender.status.peer == region}
     routed = [row["region"] for row in directory_json(exchange) if row["has_route"]]
     is_reached = not states.isdisjoint({"up", "path", "refused"})
-    return is_reached or region in routed or exchange.has_session(region)
+    return is_reached or region in routed or exchange.membership.has_session(region)

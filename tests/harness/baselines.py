@@ -10,6 +10,7 @@ from streams.links.io.baselines import Baselines, BaselineSettings
 from streams.links.io.dialler import run_sender
 from streams.links.io.outbound_settings import OutboundSettings
 from streams.links.status import SenderStatus
+from streams.security.io.lease import Lease
 from streams.security.residency import Residency
 from tests.harness.links import PATIENT, PATIENT_STREAMS, Region
 from tests.harness.memory_region import in_background
@@ -26,7 +27,14 @@ class BaselineRegion(Region):
         super().__init__(name)
         self.senders = []
         self.baselines = baselines = Baselines(
-            name, f"{name}-1", self.log, self.senders, LIMITS, Residency(), dict
+            name,
+            f"{name}-1",
+            self.log,
+            self.senders,
+            LIMITS,
+            Residency(),
+            Lease.within_process(),
+            dict,
         )
         self.listener_hooks = {
             "on_baseline": baselines.on_baseline,

@@ -25,8 +25,10 @@ from streams.state.gossip.receiving.receiver import StateReceiver
 from streams.state.gossip.sending.sender import StateSender
 from streams.state.records.replication import Origin, read_origin
 from streams.state.repair.channel import VerifyClient, VerifyServer
+from streams.state.repair.digests import PeerDigests
 from streams.state.repair.verifier import Verifier
 from tests.harness.kafka import free_port
+from tests.harness.memberships import membership_of
 from tests.harness.memory_region import (
     PARTITION_COUNT,
     MemoryRegion,
@@ -69,7 +71,7 @@ class Region(MemoryRegion):
         self.heard: list[str] = []
         self.tls: LinkTls | None = None  # plain, where TLS is not the subject
         self.mover: Mover | None = None
-        self.verifier = Verifier(self.manager.view, 300)
+        self._receiver: LinkListener | None = None
 
     async def restarted(self) -> "Region":
         """Return the region with a node that has just started."""
@@ -77,26 +79,29 @@ class Region(MemoryRegion):
         await again.manager.recover_all()
         return again
 
-    def digest(self) -> Any:
-        return self.manager.view.store.digest().to_record()
+    @property
+    def verifier(self) -> Verifier:
+        return self.make_exchange().verifier
 
     def make_exchange(self, **settings: Any) -> Exchange:
         """Return the exchange of the region's current manager, with these settings changed."""
         if self.exchange is None or self.exchange.partitions is not self.manager:
+            view = self.manager.settings_view
+            membership = membership_of(self.name, peers=self.peers, view=view)
             self.exchange = Exchange(
-                ExchangeSettings(),
-                self.peers,
-                self.manager,
-                self.log,
-                self.digest,
-                lambda peer, _: self.heard.append(peer),
+                ExchangeSettings(), membership, self.manager, self.log, PeerDigests(), self._end_all
             )
+            self.exchange.hear_digest = lambda peer, _: self.heard.append(peer)
         self.exchange.settings = replace(self.exchange.settings, **settings)
         return self.exchange
 
     def state_sender(self, **settings: Any) -> Any:
         """Return the factory of a channel that sends this region's log."""
         return partial(StateSender, self.make_exchange(**settings), self.log)
+
+    def _end_all(self, reason: str) -> None:
+        if self._receiver is not None:
+            self._receiver.end_all(reason)
 
     async def _retake(self, partition: int) -> None:
         await self.manager.release(partition)
@@ -119,7 +124,7 @@ class Region(MemoryRegion):
                 **self.listener_hooks,
             )
         )
-        self.exchange.reconnect = receiver.end_all
+        self._receiver = receiver
         await receiver.start(self.address)
         routing = asyncio.ensure_future(self.exchange.run())
         try:

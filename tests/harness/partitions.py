@@ -12,7 +12,8 @@ class DrivenManager(PartitionManager):
     """Only what is assigned is recovered again after a loss; `loss_listeners` hear of any loss."""
 
     def __init__(self, region, count, log, on_moved=lambda: None, fail=_raise, **settings):
-        super().__init__(StateSettings(region, count, **settings), log, on_moved, fail)
+        settings = StateSettings(region, count, neighbour_vectors=lambda _: [], **settings)
+        super().__init__(settings, log, on_moved, fail)
         self.maintenance = Maintenance(self)
         self.letters = self.context.letters
         self.loss_listeners = []

@@ -60,7 +60,7 @@ def _links(pairs):
     for pair in pairs:
         for near, far in (pair, pair[::-1]):
             yield near.mirror.is_linked(far.name)
-            yield far.name in near.node.exchange.linked
+            yield far.name in near.node.membership.callers
 
 
 @pytest.fixture

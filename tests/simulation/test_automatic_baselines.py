@@ -104,7 +104,7 @@ async def test_both_ends_forget_a_trained_one_after_a_day():
     async with web_world(["east", "west"]) as world:
         east, _ = world
         await world.start()
-        ours, theirs = (region.node.module("links")._baselines for region in world)
+        ours, theirs = (region.node.module("links").ends.baselines for region in world)
         await east.node.write(put("vm-1", {"owner": "erased later"}))
         await ours.make()
         await until(lambda: theirs.to_json()["held"], 60, "the baseline")
@@ -125,7 +125,7 @@ async def test_an_absent_peer_gets_no_withdrawn_or_outdated_one(is_posted):
         east, _ = world
         await world.start("east")
         links = east.node.module("links")
-        baselines, (sender,) = links._baselines, links.senders.senders
+        baselines, (sender,) = links.ends.baselines, links.senders.senders
         await east.node.write(put("vm-1", {"owner": "erased later"}))
         await (baselines.post("vms", b"posted by mistake") if is_posted else baselines.make())
         await baselines.review()
@@ -148,7 +148,7 @@ async def test_nothing_restricted_is_trained_on(sections, edges):
         east.configure(**sections)
         await world.start()
         await east.node.write(put("patients/1", {"name": "Ann Example"}))
-        baselines = east.node.module("links")._baselines
+        baselines = east.node.module("links").ends.baselines
 
         name = (await baselines.make())["baseline"]
 
@@ -162,7 +162,7 @@ async def test_nothing_erased_is_trained_on():
         await east.node.write(put("patients/1", {"name": "Ann Example"}))
         await erase(east.node, "patients/1", 30)
         await east.node.write(put("patients/2", {"name": "Bob Example"}))
-        baselines = east.node.module("links")._baselines
+        baselines = east.node.module("links").ends.baselines
 
         content = baselines.directory.content(int((await baselines.make())["baseline"], 16))
 
@@ -175,15 +175,15 @@ async def test_one_that_was_trained_before_a_stricter_rule_is_not_sent():
         await world.start("east")
         links = east.node.module("links")
         await east.node.write(put("patients/1", {"name": "Ann Example"}))
-        await links._baselines.make()
+        await links.ends.baselines.make()
 
-        links.exchange.settings.residency.bind(Restrictions(key_spaces={"patients": []}))
+        links.exchange.membership.residency.bind(Restrictions(key_spaces={"patients": []}))
         await world.start("west")
         await asyncio.sleep(10)
-        await links._baselines.make()
+        await links.ends.baselines.make()
         await asyncio.sleep(10)
 
-        theirs = west.node.module("links")._baselines
+        theirs = west.node.module("links").ends.baselines
         contents = [
             theirs.directory.content(int(row["name"], 16)) for row in theirs.to_json()["held"]
         ]

@@ -13,6 +13,7 @@ from schemas.registry import encode_event
 from streams import topics
 from streams.links.baselines import Chain
 from streams.links.io.baselines import Baselines, BaselineSettings
+from streams.security.io.lease import Lease
 from streams.security.residency import Residency
 from tests.harness.memory_region import (
     MemoryRegion,
@@ -61,7 +62,9 @@ class FailingLog(MemoryLog):
 async def test_a_log_that_cannot_be_read_is_tried_again(failures: tuple[LogError | None]) -> None:
     region = MemoryRegion("ams")
     log = FailingLog(region, *failures)
-    baselines = Baselines("ams", "ams-1", log, [], BaselineSettings(), Residency(), dict)
+    baselines = Baselines(
+        "ams", "ams-1", log, [], BaselineSettings(), Residency(), Lease.within_process(), dict
+    )
     record, _ = Chain("iad", "iad-1").add(b"what iad holds", 1)
     following = asyncio.ensure_future(follow(baselines, log))
     async with in_background(following):

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from connectors.log import NewRecord, TopicSpec
-from dwcp.node.modules.links import LinksModule
+from dwcp.node.link_identity import LinkIdentity
 from streams import topics
 from tests.harness.simulated.nodes.node import READY_S
 from tests.harness.simulated.nodes.world import LEAN, Region, Timers, World
@@ -36,13 +36,13 @@ def other_west(world, **settings):
 
 def as_older_release(monkeypatch, *regions):
     """Let nodes name their log only once they have held a partition, as up to 0.6.0."""
-    identity = LinksModule._identity
+    identity = LinkIdentity.current
 
     def older_identity(module):
         is_older = module._node.config.kafka.bootstrap in [region.bootstrap for region in regions]
         return replace(identity(module), kafka_id="") if is_older else identity(module)
 
-    monkeypatch.setattr(LinksModule, "_identity", older_identity)
+    monkeypatch.setattr(LinkIdentity, "current", older_identity)
 
 
 async def mirroring(world):
@@ -64,7 +64,7 @@ def what_east_knows(world):
     east = world["east"]
     return {
         "links": links(east) + links(east, "links_out"),
-        "directory": [node.exchange.directory.updates.get("west") for node in east.nodes],
+        "directory": [node.membership.directory.updates.get("west") for node in east.nodes],
         "stored": [east.cluster.offsets(topic) for topic in (topics.SETTINGS, "west.orders")],
         "problems": [node.product.verdict()["problems"] for node in east.nodes],
     }
@@ -112,13 +112,13 @@ async def test_it_gets_no_turn_while_both_regions_restart(west_settings):
         east, west = world
         west.configure(**west_settings)
         await mirroring(world)
-        entry = east.node.exchange.directory.updates["west"]
+        entry = east.node.membership.directory.updates["west"]
         await asyncio.gather(east.stop(), west.stop())
         copy = other_west(world, node="staging", residency={"key_spaces": {"patients": []}})
         await copy.start()
         await east.start()
         await pause_s(REDIALS_S)
-        assert (links(east), east.node.exchange.directory.updates["west"]) == ([], entry)
+        assert (links(east), east.node.membership.directory.updates["west"]) == ([], entry)
         assert await is_refused(copy)
 
         west.cluster.append("orders", 0, NewRecord(b"", b"later"))

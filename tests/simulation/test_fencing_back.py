@@ -13,7 +13,7 @@ from streams import topics
 from streams.mirror.positions.records import Position, claim_key
 from streams.mirror.positions.slot_contents import PendingWrite
 from streams.ownership.assignment import CAPABILITIES, Assignment
-from streams.ownership.io.membership import Membership
+from streams.ownership.io.membership import GroupMembership
 from streams.state.partitions.manager import writer_name
 from tests.harness.partitions import DrivenManager
 from tests.harness.position_stores import Writers, lone_store
@@ -129,7 +129,7 @@ async def test_a_fence_holds_up_every_slot_and_other_failures_none():
 
 async def test_a_heartbeat_from_before_a_fence_does_not_count():
     coordinator = Coordinator(is_reachable=True)
-    membership = Membership(coordinator.confirm)
+    membership = GroupMembership(coordinator.confirm)
     membership.note_failure(WriterFencedError("first"))
     waiting = asyncio.ensure_future(membership.require())
     await pause_s(0.005)

@@ -8,7 +8,7 @@ from structlog.testing import capture_logs
 
 from schemas.errors import BadUnitError, LinkClosedError, LogUnavailableError, PeerRefusedError
 from streams import topics
-from streams.state.gossip.directory import RegionEntry, Update
+from streams.federation.directory import RegionEntry, Update
 from streams.state.gossip.receiving import replica_writer
 from streams.state.gossip.sending.forwarder import Forwarder
 from streams.state.gossip.status import origins_json
@@ -85,7 +85,7 @@ async def test_nodes_with_different_partitions_or_none_all_have_sessions():
     await line.converge()
 
     for node in line["b"].nodes:
-        assert sorted(node.exchange.linked) == ["a", "a", "c"]
+        assert sorted(node.membership.callers) == ["a", "a", "c"]
 
 
 @pytest.mark.long
@@ -337,7 +337,7 @@ async def test_a_far_region_learns_which_log_its_offsets_refer_to():
 
     for name in "bcde":
         with pytest.raises(PeerRefusedError, match="under another name"):
-            line[name].node.exchange.check_origin("a", "the id of a recreated topic")
+            line[name].node.exchange.histories.check_origin("a", "the id of a recreated topic")
 
 
 @simulated
@@ -369,7 +369,7 @@ async def test_an_untrusted_neighbour_cannot_rewrite_a_peer_s_entry():
     await line.start()
     await line.sleep(2)
     wrong = RegionEntry(is_replicated=False).model_dump_json()
-    line["c"].node.exchange.store.merge(Update("a", 1 << 62, wrong))
+    line["c"].node.membership.store.merge(Update("a", 1 << 62, wrong))
     await line.sleep(2)
 
     assert "a" not in line["c"].node.manager.view.regions

@@ -12,6 +12,7 @@ from streams.mirror.settings import MirrorSettings
 from streams.mirror.status.readiness import readiness
 from streams.mirror.status.region_view import region_view
 from streams.settings_topic import save_setting
+from tests.harness.memberships import membership_of
 from tests.harness.simulated.mirror_clusters import COPY, SLOTS, SOURCE
 from tests.harness.simulated.synced_group import either_route, syncing
 from tests.harness.waiting import pause_s
@@ -170,7 +171,9 @@ async def test_an_older_home_never_replaces_a_stored_one(regions):
     removed = Home("g", "", 2)
     await regions.stop()
     await save_setting(MemoryLog(regions.west), HOMES + "g", removed.to_json())
-    starting = Mirror(MirrorSettings("west", ("east",), SLOTS), MemoryLog(regions.west))
+    starting = Mirror(
+        MirrorSettings("west", ("east",), SLOTS), MemoryLog(regions.west), membership_of("west")
+    )
     await starting.stored_homes.save(Home("g", "east", 1, "west"))
     assert await regions.west.stored_homes() == [removed]
 

@@ -336,8 +336,8 @@ async def test_a_change_of_path_waits_for_a_request_but_not_for_standing_tunnels
     await start_on(world, backup, main)
     tunnels = {}
     for service in (MIRROR, WATCH, TRANSFER):
-        world["east"].node.exchange.tunnels.services[service] = lambda tunnel: tunnel.receive()
-        tunnels[service] = world["west"].node.exchange.tunnels.open("east", service)
+        world["east"].node.membership.tunnels.services[service] = lambda tunnel: tunnel.receive()
+        tunnels[service] = world["west"].node.membership.tunnels.open("east", service)
 
     await pause_s(6)
     await session_takes(world, backup, 0)

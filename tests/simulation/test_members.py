@@ -211,7 +211,7 @@ async def test_no_tunnel_through_a_neighbour_outlasts_a_removal(command):
         return await tunnel.receive()
 
     world = await converged(["ab", "bc"])
-    a, b, c = (region.node.exchange.tunnels for region in world)
+    a, b, c = (region.node.membership.tunnels for region in world)
     a.services["echo"] = c.services["echo"] = echo
     earlier, unconcerned = [c.open("a", "echo"), a.open("c", "echo")], b.open("a", "echo")
     assert [await ping(tunnel) for tunnel in earlier] == [b"ping"] * 2

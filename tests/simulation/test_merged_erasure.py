@@ -22,6 +22,7 @@ from streams.state.merged.records import encode_value
 from streams.state.snapshots.format import encode_bucket
 from streams.topics import MERGED, SNAPSHOTS
 from tests.harness.events import delete, put
+from tests.harness.memberships import membership_of
 from tests.harness.reviewed_regions import World
 from tests.harness.simulated.merged import PARTITIONS, REGION, new_region
 from tests.harness.simulated.merged_watch import changes, watched
@@ -37,8 +38,10 @@ CLOSE_S = 60
 
 async def search(region, others=(), residency=None):
     log = MemoryLog(region.cluster)
-    settings = MirrorSettings(REGION, (), 2, residency=residency or Residency())
-    return await RemainsSearch(REGION, log, Mirror(settings, log), Queries()).search(ANN, others, 9)
+    mirror = Mirror(MirrorSettings(REGION, (), 2), log, membership_of(REGION, residency))
+    return await RemainsSearch(REGION, log, mirror, Queries(mirror.membership.lease)).search(
+        ANN, others, 9
+    )
 
 
 @pytest.mark.parametrize(

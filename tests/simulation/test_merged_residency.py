@@ -3,7 +3,6 @@
 import pytest
 
 from dwcp.config.region import RegionConfig
-from dwcp.node.mirror import make_mirror
 from schemas.errors import InvalidChangeError
 from streams.mirror.model.origin_rules import OriginRules
 from streams.mirror.rules.fields import make_rule
@@ -11,7 +10,6 @@ from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.topic_gate import TopicGate, Use
 from streams.security.residency import Residency
-from streams.settings_topic import SettingsView
 from streams.topics import MERGED
 from tests.harness.simulated.mirror_routes import LINE, mirroring, row, values
 from tests.harness.simulated.topology import simulated
@@ -72,7 +70,7 @@ async def test_it_passes_no_excluded_region():
 
 def test_unknown_rules_of_a_third_region_keep_it_back():
     def merged_refusal(topic, target, federation):
-        gate = TopicGate("a", Residency(), Rules(), OriginRules(), federation=lambda: federation)
+        gate = TopicGate("a", Residency(), Rules(), OriginRules(), (), lambda: federation)
         return gate.refusal(topic, target, Use.MIRROR)
 
     assert "has not announced" in merged_refusal(MERGED, "b", {"b": None, "c": None})
@@ -94,7 +92,7 @@ def test_unknown_rules_of_a_third_region_keep_it_back():
 @pytest.mark.parametrize("topic", [MERGED, COPY])
 def test_each_setting_that_keeps_state_back_keeps_the_topic_back(section, reason, topic):
     config = RegionConfig.model_validate({"region": "eu"} | section)
-    residency = make_mirror(config, SettingsView(None), {}).settings.residency
+    residency = Residency.of(config.restrictions)
 
     assert residency.refusal(topic, "us").startswith(reason)
     assert not residency.refusal("orders", "us")

@@ -12,6 +12,7 @@ from streams.mirror.mirror import Mirror
 from streams.mirror.rules.commands import plan_resume
 from streams.mirror.rules.rule import Rule
 from streams.mirror.settings import MirrorSettings
+from tests.harness.memberships import membership_of
 from tests.harness.simulated.mirror_clusters import COPY, SOURCE
 from tests.harness.waiting import pause_s
 
@@ -134,7 +135,11 @@ async def test_a_trimmed_target_with_a_size_limit_is_named_while_the_source_is_w
 
 
 async def test_a_topic_that_is_mirrored_without_a_rule_cannot_be_removed(pair):
-    node = Mirror(MirrorSettings("west", ("east",), 1, always=("dwcp.log",)), MemoryLog(pair.west))
+    node = Mirror(
+        MirrorSettings("west", ("east",), 1, always=("dwcp.log",)),
+        MemoryLog(pair.west),
+        membership_of("west"),
+    )
     with pytest.raises(InvalidChangeError, match="no rule"):
         await node.rule_store.remove("east", "dwcp.log")
 

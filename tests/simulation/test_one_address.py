@@ -30,7 +30,7 @@ async def world():
 
 
 def unreached(node, direction=Direction.OUT):
-    return [row for row in node.module("links").unreached() if row.direction is direction]
+    return [row for row in node.module("links").reporter.unreached() if row.direction is direction]
 
 
 def links_of(node):

@@ -16,6 +16,7 @@ from streams.links.io.baselines import Baselines, BaselineSettings
 from streams.mirror.cutover.stray_groups import StrayGroups
 from streams.mirror.model.copy_status import CATCHING_UP, CopyStatus, topic_row
 from streams.mirror.status.outlook import MirrorOutlook
+from streams.security.io.lease import Lease
 from streams.security.residency import Residency
 from streams.worker.batch_delivery import DeliveryReader
 from streams.worker.fetch_pace import FetchPace
@@ -57,7 +58,9 @@ async def test_failures_show_until_they_have_passed(supervisor, error):
     log, rows = Mock(append=failing, inspect_topics=failing), [BEHIND]
     outlook = MirrorOutlook("ams", log, lambda: rows)
     outlook.observe(0)
-    baselines = Baselines("ams", "ams-1", log, [], BaselineSettings(), Residency(), dict)
+    baselines = Baselines(
+        "ams", "ams-1", log, [], BaselineSettings(), Residency(), Lease.within_process(), dict
+    )
     strays = StrayGroups(Mock(region="iad"), Mock(), Mock())
 
     with supervisor.supervising(), patch.object(strays, "find", failing), capture_logs():

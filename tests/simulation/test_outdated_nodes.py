@@ -26,7 +26,7 @@ async def test_a_refused_peer_is_waited_for_and_gets_everything_after_its_upgrad
     for region in world:
         assert any("upgrade all nodes of b to 0.6.0 first" in cause for cause in causes(region))
     assert a.entities().isdisjoint(b.entities())
-    assert a.node.exchange.standings == {"b": "active"}  # so tombstones and bounded reads wait
+    assert a.node.membership.standings == {"b": "active"}  # so tombstones and bounded reads wait
     b.kill()
     await world.start("b")
     await world.converge()

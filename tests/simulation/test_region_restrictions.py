@@ -59,7 +59,7 @@ def problems(node):
 
 
 def restricts(node):
-    return bool(node.exchange.settings.residency.key_spaces)
+    return bool(node.membership.residency.key_spaces)
 
 
 def hold_settings(node):
@@ -82,7 +82,7 @@ async def test_a_node_whose_file_lacks_a_rule_follows_it(world):
     await write(strict, "patients", "orders")
 
     assert await served(b) == ids("orders")
-    assert b.node.exchange.directory.entries["a"].key_spaces == {"patients": ()}
+    assert b.node.membership.directory.entries["a"].key_spaces == {"patients": ()}
     for node in a.nodes:
         assert node.product.verdict()["health"] == "ok"
         assert [row["cause"] for row in problems(node)] == [
@@ -365,5 +365,5 @@ async def test_a_running_node_mends_an_announcement_that_has_become_unreadable(w
     await damage_announcement(a, lambda value: value.replace(b"key_spaces", b"key_space"))
     await asyncio.sleep(1)
     await loose.stop()
-    restrictions = (await add_node(a)).exchange.settings.residency.restrictions
+    restrictions = (await add_node(a)).exchange.membership.residency.restrictions
     assert restrictions == Restrictions(key_spaces={"patients": ()})

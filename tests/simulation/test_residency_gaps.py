@@ -6,14 +6,14 @@ from itertools import pairwise
 import pytest
 
 from connectors.memory import MemoryLog
+from streams.federation.directory import Directory, RegionEntry
+from streams.federation.gaps import Gaps, gaps_by_rules, published_gaps
 from streams.settings_topic import save_setting
 from streams.state.crdt.partition import bucket_of
 from streams.state.gossip import leftovers
-from streams.state.gossip.directory import Directory, RegionEntry
-from streams.state.gossip.gaps import gaps_by_rules, missed_on, published_gaps
+from streams.state.gossip.gaps import missed_on
 from streams.state.repair import inventory, refiller
 from streams.state.repair.refill import Refill
-from streams.state.repair.rulebook import Gaps
 from streams.topics import MERGED, REPLICA, SETTINGS
 from tests.harness.simulated.aged import Aged
 from tests.harness.simulated.changing_rules import random_schedule
@@ -164,7 +164,7 @@ async def test_a_rule_for_another_key_space_does_not_hide_a_forwarded_gap():
 @pytest.mark.long
 @simulated
 async def test_a_gap_behind_a_forwarder_that_publishes_none_is_reported(monkeypatch):
-    monkeypatch.setattr("streams.state.gossip.directory_store.published_gaps", lambda *_: {})
+    monkeypatch.setattr("streams.federation.io.directory_store.published_gaps", lambda *_: {})
     world = await enter(Aged(["ab", "bn"], {name: {"patients": [], "cards": []} for name in "ab"}))
     await world.start("a")
     world["b"].launch().lacking = {REFILLS}
@@ -362,7 +362,7 @@ async def test_gaps_that_the_last_release_stored_are_kept_and_refilled():
     await put(world, "a")
     await world["b"].stop()
     await rule(world, "a", patients=["b"])
-    _, stamp, entry = world["a"].node.exchange.directory.updates["a"]
+    _, stamp, entry = world["a"].node.membership.directory.updates["a"]
     gaps = {"key_spaces": ["patients"], "missed": ["patients"]}
     stored = {"stamp": stamp, "entry": entry, "gaps": gaps}
     log = MemoryLog(world["b"].cluster)
@@ -475,7 +475,7 @@ async def test_a_neighbour_passes_nothing_on_of_a_region_that_has_stopped_replic
     assert not described
     assert ("state.replicated: false" in incomplete(n)) == has_expired
     assert not causes(n, "no_route")
-    assert "state.replicated" in world["b"].node.exchange.residencies()["a"].state_refusal("n")
+    assert "state.replicated" in world["b"].node.membership.residencies()["a"].state_refusal("n")
     assert world["b"].node.digests.peers["a"].fingerprint == 0
     monkeypatch.undo()
 
@@ -494,7 +494,7 @@ async def test_a_private_region_that_never_wrote_holds_nothing_back():
     await world.sleep(15)
 
     assert world.documents("n") == world.documents("b")
-    assert not world["b"].node.exchange.residencies()["a"].state_refusal("n")
+    assert not world["b"].node.membership.residencies()["a"].state_refusal("n")
     assert not world["b"].node.exchange.must_not_compare("n", 0)
     assert not incomplete(world["n"])
 
@@ -708,7 +708,7 @@ async def test_anti_entropy_revives_nothing_after_a_rule_is_removed(monkeypatch,
         await restart(world[name])
     await world.sleep(7)
     for name in "ab":
-        (verdict,) = await world[name].node.module("links")._verifier.verify()
+        (verdict,) = await world[name].node.module("links").exchange.verifier.verify()
         assert (verdict["partitions"], verdict["repaired"]) == ([0], 0)
 
     assert world.documents("b").keys() == {BOB, *world.written}
@@ -729,7 +729,7 @@ async def test_anti_entropy_revives_nothing_after_a_rule_is_removed(monkeypatch,
 async def test_gaps_that_an_earlier_release_stored_revive_nothing(monkeypatch, stored_gaps):
     world = await removed_unheard(monkeypatch)
     for name, other in ("ab", "ba"):
-        _, stamp, entry = world[name].node.exchange.directory.updates[other]
+        _, stamp, entry = world[name].node.membership.directory.updates[other]
         await world[name].stop()
         cluster = world[name].cluster
         cluster.truncate(SETTINGS, 0, cluster.offsets(SETTINGS)[0][1])

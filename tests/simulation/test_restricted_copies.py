@@ -22,8 +22,9 @@ from streams.security.gate import Restrictions, Topic
 from streams.security.io.notices import read_notices
 from streams.security.residency import Residency
 from streams.service_logs.io.settings import LogSettings
-from streams.service_logs.membership import Membership
+from streams.service_logs.membership import LogMembership
 from streams.settings_topic import SettingsView, key_of
+from streams.web.server.residency import ResidencyGate
 from tests.harness.memory_region import new_cluster
 from tests.harness.simulated.lost_region import Loss
 from tests.harness.simulated.mirror_routes import values
@@ -57,7 +58,7 @@ class Line:
         residency = Residency()
         residency.bind(restrictions or Restrictions())
         node = self.sessions.start(region, rules, peers=tuple(source), residency=residency)
-        node.federation = lambda: dict.fromkeys(source)
+        node.membership.residencies = lambda: dict.fromkeys(source)
         self.nodes[region] = node
         if source:
             self.sessions.link(self.nodes[source], node, **options)
@@ -83,7 +84,7 @@ class Line:
         return " ".join(kafka.values(topic) for topic in sorted(kafka.user_topics()))
 
     async def rule(self, restrictions, wait_s=12):
-        self.nodes["a"].settings.residency.bind(restrictions)
+        self.nodes["a"].membership.residency.bind(restrictions)
         await pause_s(wait_s)
 
     def refusal(self, region, topic, target):
@@ -199,9 +200,9 @@ async def test_an_older_word_of_a_region_in_between_loosens_nothing(line):
     await line.sessions.stop(line.nodes["a"], line.nodes["b"])
     c = line.nodes["c"]
     for restrictions in (Restrictions(), only("b", "c")):
-        c.federation = lambda rules=restrictions: {"a": Residency(rules.topics)}
+        c.membership.residencies = lambda rules=restrictions: {"a": Residency(rules.topics)}
         await pause_s(6)
-    c.federation = lambda: {"b": None}
+    c.membership.residencies = lambda: {"b": None}
     await pause_s(6)
 
     assert line.refusal("c", f"b.{COPY}", "d")
@@ -216,7 +217,7 @@ async def test_a_promoted_copy_keeps_its_rule_but_may_go_home(line):
 
     assert await line.mirrored("c", "b") == ""
     assert "may only go to b" in line.refusal("b", "payments", "c")
-    assert b.settings.residency.held_refusal(Topic("payments"), "c")
+    assert ResidencyGate(b.membership, b.gate.copy_refusal).refusal(Topic("payments"), "c")
     assert not b.gate.refusal("payments", "a", Use.MIRROR)
 
 
@@ -234,11 +235,11 @@ async def test_a_topic_that_a_user_has_made_anew_is_no_copy(line):
 async def test_an_origin_of_an_earlier_release_is_judged_by_the_directory(line):
     await line.start("a", restrictions=only("b"))
     b = await line.start("b", "a", Rule("a", "payments"), capabilities=EARLIER_RELEASE)
-    b.federation = lambda: {"a": None}
+    b.membership.residencies = lambda: {"a": None}
     await pause_s(3)
     assert "has not announced" in line.refusal("b", COPY, "c")
 
-    b.federation = lambda: {"a": Residency(only("b").topics)}
+    b.membership.residencies = lambda: {"a": Residency(only("b").topics)}
     await pause_s(6)
     await line.start("b")
     assert await line.mirrored("c", "b") == ""
@@ -252,7 +253,7 @@ async def test_a_copy_without_a_stored_rule_gets_it_before_it_is_served(line, na
     await line.stop("a", "b")
     line.lose_settings("b", lost)
     b = await line.start("b")
-    b.federation = lambda: {"a": Residency(only("b").topics)}
+    b.membership.residencies = lambda: {"a": Residency(only("b").topics)}
 
     assert await line.mirrored("c", "b", name) == ""
     assert len(line.stored_rules("b")) == 1
@@ -330,7 +331,7 @@ async def test_a_copy_of_merged_state_keeps_the_rules_of_all_its_writers(line):
     line.kafka["a"].create(TopicSpec(topics.MERGED, 1))
     line.kafka["a"].write(topics.MERGED, "first")
     a = await line.start("a")
-    a.federation = lambda: {"d": Residency(key_spaces={"patients": ["a", "b"]})}
+    a.membership.residencies = lambda: {"d": Residency(key_spaces={"patients": ["a", "b"]})}
     await line.start("b", "a", Rule("a", topics.MERGED))
     await pause_s(3)
     await line.start("b")
@@ -376,7 +377,7 @@ async def test_a_restricted_topic_fails_over_and_back(mirrors):
 
 
 async def test_a_copy_that_mirrormaker_made_inherits_the_rule(pair):
-    pair.source.settings.residency.bind(Restrictions({"t": ["west"]}))
+    pair.source.membership.residency.bind(Restrictions({"t": ["west"]}))
     left_by_mirrormaker(pair, "a b", "a", 1)
     await pair.mirror("")
     assert pair.copied() == "a b"
@@ -420,7 +421,7 @@ async def test_an_unreadable_rule_is_taken_from_the_directory_again(line, value)
     line.lose_settings("b", ORIGINS)
     line.kafka["b"].append(topics.SETTINGS, 0, NewRecord(key.encode(), value))
     b = await line.start("b")
-    b.federation = lambda: {"a": Residency(only("b").topics)}
+    b.membership.residencies = lambda: {"a": Residency(only("b").topics)}
 
     assert await line.mirrored("c", "b") == ""
 
@@ -428,7 +429,7 @@ async def test_an_unreadable_rule_is_taken_from_the_directory_again(line, value)
 async def test_a_reader_of_the_sources_kafka_obeys_the_directory(line):
     """A source of an earlier release stores no restrictions."""
     b = await line.start("b")
-    b.federation = lambda: {"a": Residency(only().topics)}
+    b.membership.residencies = lambda: {"a": Residency(only().topics)}
 
     assert "never leaves" in b.gate_of("a", b.marks, ()).refusal("payments", "b", Use.MIRROR)
 
@@ -483,9 +484,9 @@ async def test_the_rule_of_a_service_log_has_a_notice_too():
     settings = LogSettings("b", SettingsView(log), Residency(), lambda _: None)
     origins = OriginStore(settings.view, dict)
 
-    await settings.merge("vms", Membership(residency={"a": frozenset("ab")}), "a")
+    await settings.merge("vms", LogMembership(residency={"a": frozenset("ab")}), "a")
     (rule,) = origins.rules.of(topic)
     assert (await read_notices(log)).copies == {digest(topic): {rule.digest}}
 
-    await settings.merge("vms", Membership(residency={"a": None}), "a")
+    await settings.merge("vms", LogMembership(residency={"a": None}), "a")
     assert (await read_notices(log)).copies == {}

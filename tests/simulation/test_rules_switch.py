@@ -10,12 +10,12 @@ from schemas.errors import ConfigError
 from schemas.field_writes import set_field
 from schemas.registry import decode_event
 from streams import topics
+from streams.federation.directory import RegionEntry
+from streams.federation.standings import Standing
 from streams.ownership.assignment import MIRROR
 from streams.state.admin.offset_reset import accept
 from streams.state.admin.operators import skip_record
 from streams.state.gossip.agreement import agreed_rules, awaited_nodes, awaited_regions
-from streams.state.gossip.directory import RegionEntry
-from streams.state.gossip.origins import Standing
 from streams.state.gossip.rules_switch import FIRST_SESSION_S
 from tests.harness.events import event, patch, put
 from tests.harness.simulated.switches import OLD, assigned, launch, member, start, waits
@@ -105,7 +105,7 @@ async def test_an_entry_from_before_a_rollback_does_not_count():
     await federation.sleep(2)
     await start(federation, b=OLD)
     await federation.sleep(2 * FIRST_SESSION_S)
-    assert federation["a"].node.exchange.directory.entries["b"].merge_rules == 2
+    assert federation["a"].node.membership.directory.entries["b"].merge_rules == 2
     assert in_force(switches) == {"a": 1}
     assert "region b has a node that runs an earlier release" in waits(switches["a"])
 
@@ -126,7 +126,7 @@ async def test_the_entry_is_kept_by_a_restart_and_withdrawn_for_an_unwilling_nod
 
     node.on_call = delay_joining
     await federation.sleep(10)
-    entries, exchange = federation["a"].node.exchange.directory.entries, node.exchange
+    entries, exchange = federation["a"].node.membership.directory.entries, node.exchange
     assert entries["b"].merge_rules == 2
     may_join.set()
     unwilling = launch(federation["b"], 1)
@@ -136,9 +136,11 @@ async def test_the_entry_is_kept_by_a_restart_and_withdrawn_for_an_unwilling_nod
     await unwilling.stop()
     await federation["b"].settled()
     await federation.sleep(2)
-    exchange.directory.announce("b", RegionEntry(neighbours=("a",)), 0)  # as an old node writes it
+    exchange.membership.directory.announce(
+        "b", RegionEntry(neighbours=("a",)), 0
+    )  # as an old node writes it
     await federation.sleep(2)
-    assert exchange.directory.entries["b"].merge_rules == 2
+    assert exchange.membership.directory.entries["b"].merge_rules == 2
 
 
 async def switched_pair_and(setting):

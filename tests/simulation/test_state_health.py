@@ -142,7 +142,7 @@ async def test_an_origin_that_has_fallen_silent_is_down_in_all_other_regions():
 @simulated
 async def test_a_distant_region_that_rejoins_is_reached_by_gossip_again():
     line = await converged(["ab", "bc"])
-    peers = line["a"].node.exchange.peers
+    peers = line["a"].node.membership.peers
     await line["a"].change_peer("leave", "c")
     await line.sleep(2)
     await line.write("c", 4)
@@ -156,7 +156,7 @@ async def test_a_distant_region_that_rejoins_is_reached_by_gossip_again():
         assert sorted(peers.known) == ["b"]
         row = line["a"].origin("c")
         assert (row["path"], row["is_peer"]) == (list("cba"), False)
-        assert line["b"].node.exchange.directory.entries["a"].neighbours == ("b",)
+        assert line["b"].node.membership.directory.entries["a"].neighbours == ("b",)
 
 
 @pytest.mark.long

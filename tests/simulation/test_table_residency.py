@@ -43,7 +43,7 @@ async def has_nothing(site):
 
 
 def bound(site):
-    return dict(site.region.node.exchange.settings.residency.key_spaces)
+    return dict(site.region.node.membership.residency.key_spaces)
 
 
 def problems(site):

@@ -47,7 +47,7 @@ LISTS = {
 
 
 def restrict(node, restrictions=STAYS):
-    node.settings.residency.bind(restrictions)
+    node.membership.residency.bind(restrictions)
 
 
 async def answer(pair, kind, query):

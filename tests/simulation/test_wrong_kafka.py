@@ -132,7 +132,7 @@ async def test_a_peer_that_never_knew_the_region_does_not_outvote_one_that_did()
         await world.start("south")
         for _ in range(2):
             await stays(west.launch(), is_ready=False)
-            assert "south" in west.node.exchange.linked
+            assert "south" in west.node.membership.callers
             await west.stop()
 
 

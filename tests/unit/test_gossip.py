@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from dwcp.topology import linked_pairs
-from streams.state.gossip.directory import Directory, RegionEntry, Update
+from streams.federation.directory import Directory, RegionEntry, Update
 from streams.state.gossip.routes import Kind, Offer, Route
 
 OURS = 10

@@ -143,8 +143,8 @@ def test_a_gap_counts_once_it_lasts_and_only_warns_without_state():
 async def test_modules_name_their_causes_unless_they_are_off():
     node = RegionNode(parse_config({"region": "eu", "link": {"enabled": False}}))
     modules = {module.health_name: module for module in node._modules}
-    modules["links"]._outgoing = lambda: [refused("us")]
-    modules["links"]._gossip.contradictions["us"] = 1
+    modules["links"].ends.outgoing = lambda: [refused("us")]
+    modules["links"].exchange.digests.contradictions["us"] = 1
     modules["mirror"].mirror.unwritten_topics = lambda: {"heartbeats": "denied"}
     modules["placement"]._placements = Mock(troubles={"jobs": "no answer"})
 

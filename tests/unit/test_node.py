@@ -4,7 +4,7 @@ from schemas.registry import Record
 from streams.state.crdt.outcomes import Position
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.store import Digest, PartitionDigest, StateStore
-from streams.state.repair.digests import Contradiction, Gossip, digest_json
+from streams.state.repair.digests import Contradiction, Gossip, PeerDigests, digest_json
 from tests.harness.events import APPENDED_MS, event, put
 
 
@@ -15,8 +15,12 @@ def store(document: str = "{}", records: int = 1) -> StateStore:
     return made
 
 
+def gossip_of(held: StateStore) -> Gossip:
+    return Gossip(held, PeerDigests(), is_refilling=lambda _: False)
+
+
 def heard(document: str = "{}", records: int = 1) -> Record:
-    return Gossip(store(document, records)).digest()
+    return gossip_of(store(document, records)).digest()
 
 
 def digest(*partitions: tuple[int, dict[str, int]]) -> Digest:
@@ -26,11 +30,11 @@ def digest(*partitions: tuple[int, dict[str, int]]) -> Digest:
 def test_a_digest_says_what_we_hold() -> None:
     held = store()
 
-    assert Digest.from_record(Gossip(held).digest()) == held.digest()
+    assert Digest.from_record(gossip_of(held).digest()) == held.digest()
 
 
 def test_a_peer_that_holds_the_same_is_no_news() -> None:
-    gossip = Gossip(store())
+    gossip = gossip_of(store())
 
     assert gossip.hear("iad", heard()) == []
     assert gossip.contradictions == {}
@@ -38,7 +42,7 @@ def test_a_peer_that_holds_the_same_is_no_news() -> None:
 
 
 def test_a_peer_that_saw_the_same_and_holds_other_state_is_an_alarm() -> None:
-    gossip = Gossip(store('{"a":1}'))
+    gossip = gossip_of(store('{"a":1}'))
     ours, theirs = store('{"a":1}').digest().fingerprint, store('{"a":2}').digest().fingerprint
 
     found = [gossip.hear("iad", heard('{"a":2}')) for _ in range(2)]
@@ -48,21 +52,21 @@ def test_a_peer_that_saw_the_same_and_holds_other_state_is_an_alarm() -> None:
 
 
 def test_a_peer_that_is_ahead_or_behind_proves_nothing() -> None:
-    gossip = Gossip(store(records=2))
+    gossip = gossip_of(store(records=2))
 
     assert gossip.hear("iad", heard(records=3)) == []
     assert gossip.hear("iad", heard(records=1)) == []
 
 
 def test_partitions_that_only_one_side_holds_are_not_compared() -> None:
-    gossip = Gossip(store())
+    gossip = gossip_of(store())
     theirs = store('{"a":2}').digest().partitions[0]
 
     assert gossip.hear("iad", Digest({3: theirs}).to_record()) == []
 
 
 def test_lag_is_what_some_peer_holds_and_we_lack() -> None:
-    gossip = Gossip(store(records=2))
+    gossip = gossip_of(store(records=2))
     gossip.hear("iad", digest((0, {"ams": 2, "iad": 7}), (1, {"iad": 3})).to_record())
     gossip.hear("sin", digest((0, {"iad": 9, "sin": 1})).to_record())
 
@@ -70,7 +74,7 @@ def test_lag_is_what_some_peer_holds_and_we_lack() -> None:
 
 
 def test_only_the_last_digest_of_a_partition_counts() -> None:
-    gossip = Gossip(store())
+    gossip = gossip_of(store())
     gossip.hear("iad", digest((0, {"iad": 7})).to_record())
     gossip.hear("iad", digest((0, {"iad": 5})).to_record())
     gossip.hear("iad", digest((1, {"iad": 8})).to_record())  # another node of that region
@@ -79,7 +83,7 @@ def test_only_the_last_digest_of_a_partition_counts() -> None:
 
 
 def test_without_peers_there_is_no_lag() -> None:
-    assert Gossip(store()).lag() == {}
+    assert gossip_of(store()).lag() == {}
 
 
 def test_a_digest_is_shown_in_order_with_text_keys() -> None:

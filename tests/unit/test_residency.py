@@ -11,6 +11,7 @@ from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.topic_gate import TopicGate
 from streams.mirror.source.session import MirrorSource, SourceSettings
 from streams.mirror.topics.mark_store import MarkStore
+from streams.security.io.lease import nothing_to_confirm
 from streams.security.residency import Residency
 from streams.settings_topic import SettingsView
 from streams.state.crdt.outcomes import Position
@@ -55,13 +56,14 @@ async def test_a_source_refuses_a_topic_also_to_a_target_that_never_asked_whethe
     log = MemoryLog(MemoryCluster(lambda: time.time_ns() // 1_000_000))
     await log.create_topics([TopicSpec(name, 1) for name in ("payments", "orders", "dwcp.state")])
     answers: list[Any] = []
-    marks = MarkStore(SettingsView(log), Rules())
+    marks = MarkStore(SettingsView(log), Rules(), dict)
     settings = SourceSettings(
         has_window=False,
         window_bytes=1 << 20,
         flush_s=0.0,
         marks=marks,
-        gate=TopicGate("east", RULES, marks.rules, marks.origins.rules, ("west",)),
+        gate=TopicGate("east", RULES, marks.rules, marks.origins.rules, ("west",), dict),
+        confirm=nothing_to_confirm,
     )
     link = (answers.append, lambda _traffic, _unit: None)
     source = MirrorSource(settings, log, "west", {}, link)

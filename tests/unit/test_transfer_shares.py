@@ -9,6 +9,7 @@ from connectors.ciphertext.jwe import START
 from connectors.log import LogRecord, RecordRange
 from schemas.errors import MalformedMessageError
 from schemas.registry import decode_event
+from streams.federation.gaps import Gaps
 from streams.security.residency import Residency
 from streams.state.crdt.entity_records import vector_of
 from streams.state.crdt.merging import merge_bucket
@@ -18,7 +19,7 @@ from streams.state.repair.packing import pack
 from streams.state.repair.parcels import Label, Order, Selection, decode_message, encode_message
 from streams.state.repair.planning import StateOffer, plan
 from streams.state.repair.progress import Blocked, Cause
-from streams.state.repair.rulebook import Gaps, Rulebook
+from streams.state.repair.rulebook import Rulebook
 from streams.state.repair.share import Share
 from tests.harness.residency_model import KEY_SPACES, ResidencyModel
 from tests.harness.reviewed_regions import World

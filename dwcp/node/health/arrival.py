@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from dwcp.node.health.lateness import as_first_copy
+from streams.federation.standings import Standing
 from streams.links.status import SenderStatus
 from streams.monitoring.ages import GRACE_S, AgeLimit, Backlogs, Durations, FirstCopies, Positions
 from streams.monitoring.problems import (
@@ -20,7 +21,6 @@ from streams.monitoring.problems import (
 )
 from streams.state.crdt.store import Digest
 from streams.state.gossip.exchange import Exchange
-from streams.state.gossip.origins import Standing
 from streams.state.gossip.status import writes_marks
 
 
@@ -146,7 +146,7 @@ class StateArrival:
 
     def _outgoing_positions(self) -> dict[_Flow, Positions]:
         exchange, region = self._exchange, self._exchange.region
-        if not exchange.settings.is_replicated:
+        if not exchange.membership.is_replicated:
             return {}
         acks = defaultdict[str, list[Mapping[int, int]]](list)
         for link in self._links():
@@ -154,7 +154,7 @@ class StateArrival:
         positions = {}
         for peer, acked in acks.items():
             # A region that replicates no state of its own may hold none at all.
-            if exchange.standings.get(peer) is Standing.ACTIVE or any(acked):
+            if exchange.membership.standings.get(peer) is Standing.ACTIVE or any(acked):
                 for partition, owned in exchange.partitions.active.items():
                     offsets = [by_partition.get(partition, 0) for by_partition in acked]
                     confirmed = max(self._held_by(peer, region, partition), *offsets)

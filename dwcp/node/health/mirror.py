@@ -5,6 +5,7 @@ from types import MappingProxyType
 from typing import Final
 
 from dwcp.node.health.lateness import as_first_copy
+from streams.federation.departures import Departure
 from streams.mirror.model.copy_status import (
     CATCHING_UP,
     DOWN,
@@ -14,7 +15,6 @@ from streams.mirror.model.copy_status import (
     UP,
     WAITING,
 )
-from streams.mirror.model.departure import Departure
 from streams.mirror.model.group_rows import SyncCount
 from streams.mirror.model.origin_rules import OriginRule
 from streams.mirror.model.problems import Cause

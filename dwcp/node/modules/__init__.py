@@ -6,6 +6,7 @@ from dwcp.node.module import Module, Node
 from dwcp.node.modules.failovers import FailoversModule
 from dwcp.node.modules.own_topics import OwnTopicsModule
 from dwcp.node.modules.restrictions import RestrictionsModule
+from streams.mirror.mirror import Mirror
 from streams.security.kafka_access import group_of
 
 
@@ -43,10 +44,10 @@ def modules_on(config: RegionConfig) -> dict[str, bool]:
     }
 
 
-def build_modules(node: Node) -> list[Module]:
+def build_modules(node: Node, mirror: Mirror) -> list[Module]:
     """Return the modules that are on, in the order in which they start."""
     has_links = not is_mirror_only(node.config)
-    modules = _with_state_and_links(node) if has_links else _mirror_only(node)
+    modules = _with_state_and_links(node, mirror) if has_links else _mirror_only(node, mirror)
     return [
         RestrictionsModule(node, is_reporting=has_links),
         *modules,
@@ -54,19 +55,20 @@ def build_modules(node: Node) -> list[Module]:
     ]
 
 
-def _mirror_only(node: Node) -> list[Module]:
+def _mirror_only(node: Node, mirror: Mirror) -> list[Module]:
     from dwcp.node.modules.mirror import MirrorModule
     from dwcp.node.modules.stateless import StatelessModule
 
-    mirroring = MirrorModule(node)
     return [
-        StatelessModule(node, mirroring.mirror),
-        mirroring,
-        FailoversModule(node, mirroring.mirror),
+        StatelessModule(node, mirror),
+        MirrorModule(node, mirror),
+        FailoversModule(node, mirror),
     ]
 
 
-def _with_state_and_links(node: Node) -> list[Module]:
+def _with_state_and_links(node: Node, mirror: Mirror) -> list[Module]:
+    from dwcp.node.link_ends import NO_FORECAST, LinkPlan, OutgoingLinks
+    from dwcp.node.link_identity import LinkIdentity
     from dwcp.node.modules.consensus import ConsensusModule
     from dwcp.node.modules.erasure import ErasureModule
     from dwcp.node.modules.links import LinksModule
@@ -79,25 +81,31 @@ def _with_state_and_links(node: Node) -> list[Module]:
 
     config = node.config
     mirroring = placement = forecast = None
-    state, move = StateModule(node), MoveModule(node)
+    running_mirror = mirror if config.mirror.enabled else None
+    erasures = Ledger(config.region, node.settings)
+    state = StateModule(node)
     consensus, tables = ConsensusModule(node, state), TablesModule(node, state)
+    rules = TableRulesModule(node, state, tables.tables)
     if config.mirror.enabled:
         from dwcp.node.modules.mirror import MirrorModule
 
-        mirroring = MirrorModule(node)
-    mirror = mirroring.mirror if mirroring else None
-    erasures = Ledger(config.region, node.settings)
-    links = LinksModule(node, state, move.mover, mirror, erasures)
+        mirroring = MirrorModule(node, mirror)
+
+    identity = LinkIdentity(node, state.partitions)
+    outgoing = OutgoingLinks(node, identity)
+    move = MoveModule(node, outgoing.capacities)
+    if config.forecast.enabled:
+        from dwcp.node.modules.forecast import ForecastModule
+
+        forecast = ForecastModule(node, outgoing)
+    plan = LinkPlan(identity, outgoing, forecast.for_links if forecast else NO_FORECAST, erasures)
+    links = LinksModule(node, state, plan, move.mover, running_mirror)
+
     if config.placement.enabled:
         from dwcp.node.modules.placement import PlacementModule
 
         placement = PlacementModule(node, state, links)
-    if config.forecast.enabled:
-        from dwcp.node.modules.forecast import ForecastModule
-
-        forecast = ForecastModule(node, links)
-    services = ServicesModule(node, state, links.exchange, consensus.keys, mirror)
-    rules = TableRulesModule(node, state, tables.tables, links.exchange)
+    services = ServicesModule(node, state, links.exchange, consensus.keys, running_mirror)
     erasure = ErasureModule(
         node, state, links.exchange, services, consensus.keys, mirror, rules, erasures
     )
@@ -114,6 +122,6 @@ def _with_state_and_links(node: Node) -> list[Module]:
         erasure,
         mirroring,
         consensus,
-        FailoversModule(node, mirror, erasures),
+        FailoversModule(node, running_mirror, erasures),
     )
     return [module for module in modules if module is not None]

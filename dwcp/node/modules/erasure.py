@@ -7,7 +7,6 @@ from functools import partial
 from http import HTTPStatus
 
 from connectors.supervisor import supervised
-from dwcp.node.mirror import make_mirror
 from dwcp.node.module import Module, Node, Server
 from dwcp.node.modules.services import ServicesModule
 from dwcp.node.modules.state import StateModule
@@ -36,7 +35,10 @@ from streams.worker.app import follow_assignment, members
 
 
 class ErasureModule(Module):
-    """It has no switch: a region has to confirm an erasure whichever modules are on."""
+    """It has no switch: a region has to confirm an erasure whichever modules are on.
+
+    So it takes the `mirror` even while that is off, whose rules name the topics to search.
+    """
 
     def __init__(  # noqa: PLR0913, PLR0917 - one for each kind of store
         self,
@@ -45,12 +47,14 @@ class ErasureModule(Module):
         exchange: Exchange,
         services: ServicesModule,
         region_keys: RegionKeys,
-        mirror: Mirror | None,
+        mirror: Mirror,
         tables: TableRulesModule,
         ledger: Ledger,
     ) -> None:
         self.ledger = ledger
-        self._inputs = TableInputs(self.ledger, tables.context, tables.inputs, tables.is_copy)
+        self._inputs = TableInputs(
+            self.ledger, tables.context, tables.inputs, node.row_rules.is_copy
+        )
         self._node = node
         self._state = state
         self._exchange = exchange
@@ -66,7 +70,8 @@ class ErasureModule(Module):
     def routes(self, server: Server) -> None:
         """See `Module`."""
         node, state, exchange = self._node, self._state, self._exchange
-        config, queries, regions = node.config, self._services.queries, Regions(exchange)
+        config, queries = node.config, self._services.queries
+        regions = Regions(node.membership, exchange.router)
         stores = Stores(
             config.node_name,
             state.partitions,
@@ -84,18 +89,8 @@ class ErasureModule(Module):
         server.app.task(supervised(eraser.run))
         server.app.task(supervised(SegmentCloser(node.settings, regions, queries).run))
         keys.add_routes(server.web, state.encryption, node.log, eraser)
-        # Topics that were mirrored while the mirror was on are searched, too; its rules name them.
-        mirror = self._mirror or make_mirror(
-            config, node.settings, node.peers.known, node.restrictions
-        )
         search = RemainsSearch(
-            config.region,
-            node.log,
-            mirror,
-            queries,
-            exchange.path_to,
-            regions.too_old,
-            encryption=state.encryption,
+            config.region, node.log, self._mirror, queries, encryption=state.encryption
         )
         others = partial(self._others, regions)
         remains.add_routes(server.web, search.search, others, eraser)
@@ -112,8 +107,7 @@ class ErasureModule(Module):
 
     def _assign(self, assignment: Assignment) -> None:
         if assignment != Assignment(frozenset()):  # the group has formed
-            self._exchange.erases = ERASES in assignment.capabilities
-            self._exchange.wake()
+            self._node.membership.declare_erasing(erases=ERASES in assignment.capabilities)
 
     def _others(self, regions: Regions) -> list[str]:
         return sorted(regions.counted() - {regions.own})

@@ -2,8 +2,8 @@
 
 import time
 
+from dwcp.node.link_ends import CapacityForecast, OutgoingLinks
 from dwcp.node.module import Module, Node, Server
-from dwcp.node.modules.links import LinksModule
 from streams import topics
 from streams.forecast.agent import GuardedForecasts, add_forecasts
 from streams.forecast.links import LinkForecasts
@@ -13,26 +13,25 @@ from streams.web.server.dispatcher import bind
 
 
 class ForecastModule(Module):
-    """Learns from the samples of `links`, which steer by its forecasts."""
+    """Learns from the samples of the links, which steer by its forecast `for_links`."""
 
     health_name = "forecast"
     topics = (topics.LINKS, topics.FORECASTS)
 
-    def __init__(self, node: Node, links: LinksModule) -> None:
+    def __init__(self, node: Node, links: OutgoingLinks) -> None:
         config = node.config
         self._node = node
         self._links = links
         self._forecasts = LinkForecasts(
             config.region,
             config.node_name,
-            links.senders.links.keys(),
+            links.by_peer.keys(),
             config.forecast.model,
             lambda: time.time_ns() // 1_000_000,
         )
         self._forecasts.make_expert = config.forecast.lstm()
         self._guarded = GuardedForecasts(self._forecasts)
-        links.forecast = self._guarded.capacity
-        links.learn = self._guarded.measure
+        self.for_links = CapacityForecast(self._guarded.capacity, self._guarded.measure)
 
     def rename(self, name: str) -> None:
         """See `Module`."""

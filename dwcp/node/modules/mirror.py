@@ -20,9 +20,9 @@ from dwcp.node.health.mirror import (
     unsynced_groups,
 )
 from dwcp.node.health.outages import Silence, copied_until, mirrored_from, source_silences
-from dwcp.node.mirror import make_mirror
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.source_check import RETRY_S, SourceCheck
+from streams.mirror.mirror import Mirror
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.routes.direct import DirectSource
 from streams.mirror.rules.naming import is_internal
@@ -47,9 +47,9 @@ class MirrorModule(Module):
     health_name = "mirror"
     has_cheap_status = False  # it takes time in proportion to partitions
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, mirror: Mirror) -> None:
         config = node.config
-        self.mirror = make_mirror(config, node.settings, node.peers.known, node.restrictions)
+        self.mirror = mirror
         rules = self.mirror.rules
         if rules.configured and not any(
             rules.wants_transactions(r.source) for r in rules.configured

@@ -7,6 +7,7 @@ from functools import partial
 from connectors.retries import Retries
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.retirements import Retirements
+from streams.links.io.capacities import LinkCapacities
 from streams.monitoring.problems import Problem
 from streams.move.monitoring import move_problems
 from streams.move.mover import Mover
@@ -20,8 +21,8 @@ from streams.worker.app import departed, members
 class MoveModule(Module):
     """Its `mover` travels on the node's links."""
 
-    def __init__(self, node: Node) -> None:
-        self.mover = Mover(node.config.move.folder, node.peers.known)
+    def __init__(self, node: Node, capacities: LinkCapacities) -> None:
+        self.mover = Mover(node.config.move.folder, node.peers.known, capacities.ask)
         own = Owner(node.config.node_name, node.config.web_url)
         self._retirements = Retirements(node.settings, own)
         self._members: Callable[[], tuple[Member, ...]] = tuple

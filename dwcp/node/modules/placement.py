@@ -27,7 +27,7 @@ class PlacementModule(Module):
             lambda: 0 in state.partitions.announced,
             settings.interval_s,
             settings.rebalance_above,
-            links.unreachable,
+            links.reporter.unreachable,
             links.capacities.ask,
         )
         self._placements: Placements | None = None

@@ -22,7 +22,6 @@ from streams.security.announcements import is_older, role_of
 from streams.security.gate import Restrictions
 from streams.web import restrictions
 from streams.web.api.node import CONFIG
-from streams.web.server.dispatcher import dispatcher_of
 from streams.web.server.forwarding import Forwarder
 from streams.worker.app import members
 
@@ -62,7 +61,6 @@ class RestrictionsModule(Module):
 
         server.app.on_partitions_assigned.connect(on_assigned)
         server.app.task(supervised(self._restrictions.run))
-        dispatcher_of(server.web).lease = self._restrictions.lease
         restrictions.add_routes(server.web, self._region, self._restrictions)
         if self._is_reporting:
             server.app.task(supervised(partial(self._follow_older_nodes, server.forwarder)))

@@ -15,7 +15,6 @@ from streams.mirror.mirror import Mirror
 from streams.monitoring.outages import Standby
 from streams.monitoring.problems import Problem
 from streams.resources.io.lending import Lending
-from streams.service_logs.io.regions import Directory
 from streams.service_logs.io.service import ServiceLogs
 from streams.state.gossip.exchange import Exchange
 from streams.web import resources
@@ -51,30 +50,23 @@ class ServicesModule(Module):
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
-        node, state, exchange = self._node, self._state, self._exchange
-        region, queries = node.config.region, RegionQueries(exchange.tunnels)
-        self.queries = queries
+        node, state = self._node, self._state
+        region, membership = node.config.region, node.membership
+        self.queries = queries = RegionQueries(membership.tunnels, membership.lease)
         document = state.global_keys.document
         lending = Lending(region, OwnKeys(self._keys), document, state.producer, queries)
-        resources.add_routes(server.web, lending, lambda: [region, *self._others()])
+        resources.add_routes(server.web, lending, lambda: [region, *membership.others()])
         with in_module("consensus"):
             server.app.task(supervised(lending.run))
         if (mirror := self._mirror) is not None:
             accepts = node.config.consensus.accept_logs
-            directory = Directory(
-                self._others,
-                exchange.evicted,
-                self._behind,
-                mirror.status.departures,
-                lambda: exchange.unanswered,
-            )
-            self._logs = ServiceLogs(mirror, exchange.tunnels, queries, directory, accepts=accepts)
+            self._logs = ServiceLogs(mirror, membership.tunnels, queries, accepts=accepts)
             ServiceLogRoutes(self._logs).add_to(server.web)
             server.console.takeovers = self._logs.catalog.takeovers
             follow_assignment(server.app, self._logs.assign)
             server.app.task(supervised(self._logs.run))
             server.app.task(supervised(self._health.run))
-        survey = ServiceSurvey(node, exchange, self._keys, self._logs, server.forwarder)
+        survey = ServiceSurvey(node, self._exchange, self._keys, self._logs, server.forwarder)
         server.console.services = survey.view
 
     def status(self) -> Json:
@@ -88,11 +80,3 @@ class ServicesModule(Module):
     def standby_for(self, region: str) -> Standby:
         """See `Module`."""
         return logs_of(region, self._logs.status()) if self._logs else Standby()
-
-    def _behind(self, region: str, via: str) -> set[str]:
-        paths_from = self._exchange.directory.paths_from
-        return paths_from(region, frozenset()).keys() - paths_from(region, frozenset([via])).keys()
-
-    def _others(self) -> list[str]:
-        exchange = self._exchange
-        return sorted(exchange.standings.keys() - {exchange.region, *exchange.evicted()})

@@ -28,7 +28,7 @@ from streams.state.partitions.handover import Handover
 from streams.state.partitions.manager import PartitionManager, StateSettings
 from streams.state.partitions.transaction_monitor import TransactionMonitor
 from streams.state.records.schema_ids import SchemaIds
-from streams.state.repair.digests import digest_json
+from streams.state.repair.digests import PeerDigests, digest_json
 from streams.state.snapshots.pacing import max_snapshot_delay_s
 from streams.web.api.node import STATUS
 from streams.web.console.deadletters import add_dead_letters
@@ -50,8 +50,8 @@ class StateModule(Module):
     Attributes:
         producer: Writes the changes that come over HTTP, from `start` on.
         global_keys: Entities seen as keys, from `routes` on.
-        on_moved: Told whenever the partitions that are held have changed.
-        followers: Told that first; they work for each of those partitions.
+        followers: Told, in order, whenever the partitions that are held have changed.
+        peer_digests: What the peers hold. Garbage is kept until they have seen it.
     """
 
     health_name = "state"
@@ -59,12 +59,14 @@ class StateModule(Module):
 
     def __init__(self, node: Node) -> None:
         config = node.config
-        self.encryption = config.encryption.open(node.log)
+        self.encryption = config.encryption.open(node.log, node.membership.evicted)
         registry = registry_of(config.state.schema_registry)
         self._schema_ids = ids = SchemaIds(registry, node.settings) if registry else None
         merges = load_merges(config.state.merges)
         count = config.state.partition_count
-        settings = StateSettings(config.region, count, merges, self.encryption, ids)
+        self.peer_digests = PeerDigests()
+        vectors = partial(self.peer_digests.neighbour_vectors, node.membership)
+        settings = StateSettings(config.region, count, vectors, merges, self.encryption, ids)
         self.partitions = manager = PartitionManager(
             settings, node.log, self._on_moved, node.fail, node.settings
         )
@@ -76,8 +78,7 @@ class StateModule(Module):
         self.transactions = TransactionMonitor(config.region, node.log, lambda: manager.detours)
         self.producer: StateProducer
         self.global_keys: GlobalKeys
-        self.on_moved: Callable[[], None] = lambda: None
-        self.followers = [self._merged.follow_partitions]
+        self.followers: list[Callable[[], None]] = [self._merged.follow_partitions]
         self._node = node
         self._owners: Callable[[], Mapping[int, Owner]] = dict
         self._nodes: Callable[[], Mapping[str, Sequence[Owner]]] = dict
@@ -266,4 +267,3 @@ class StateModule(Module):
         self._node.rebalances.happened()
         for follow_partitions in self.followers:
             follow_partitions()
-        self.on_moved()

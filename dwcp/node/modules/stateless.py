@@ -12,7 +12,6 @@ from dwcp.node.preparation import prepare_topics
 from streams import topics
 from streams.links.io.queries import Queries
 from streams.mirror.mirror import Mirror
-from streams.service_logs.io.regions import Directory
 from streams.service_logs.io.service import ServiceLogs
 from streams.web import keys, remains
 from streams.web.api.state_writes import WRITE_ENTITIES
@@ -42,7 +41,7 @@ class StatelessModule(Module):
         node = self._node
         subscribe_without_reading(server.app, topics.MIRROR)
         bind(server.web, WRITE_ENTITIES, partial(self._post_state, server))
-        logs = ServiceLogs(self._mirror, None, Queries(), Directory())
+        logs = ServiceLogs(self._mirror, None, Queries(node.membership.lease))
         ServiceLogRoutes(logs).add_to(server.web)
         server.app.task(supervised(logs.run))
         add_stateless_routes(server.web, node.config.region, server.console.status)
@@ -69,5 +68,5 @@ class StatelessModule(Module):
         from streams.clear_text.io.search import RemainsSearch  # noqa: PLC0415
 
         node, mirror = self._node, self._mirror
-        search = RemainsSearch(node.config.region, node.log, mirror, Queries())
+        search = RemainsSearch(node.config.region, node.log, mirror, Queries(node.membership.lease))
         return await search.search(subject, regions, search_s)

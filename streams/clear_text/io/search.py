@@ -80,14 +80,12 @@ class _Wanted:
 class RemainsSearch:
     """Each region reads its own Kafka; a hash, topic names, offsets and counts cross a link."""
 
-    def __init__(  # noqa: PLR0913 - a node that only mirrors has none of the last three
+    def __init__(
         self,
         region: str,
         log_: Log,
         mirror: Mirror,
         queries: Queries,
-        path_to: Callable[[str], Sequence[str]] = lambda _: (),
-        too_old: Callable[[], Collection[str]] = tuple,
         *,
         encryption: Encryption | None = None,
     ) -> None:
@@ -95,8 +93,7 @@ class RemainsSearch:
         self._log = log_
         self._mirror = mirror
         self._queries = queries
-        self._path_to = path_to
-        self._too_old = too_old
+        self._membership = mirror.membership
         self._encryption = encryption
         queries.handlers[QUERY] = self._answer
         queries.handlers[HASH_QUERY] = self._answer_by_hash
@@ -120,15 +117,15 @@ class RemainsSearch:
 
     def _may_learn(self, region: str, subject: str) -> bool:
         """Tell whether an id may go to a region, and to all on the way."""
-        residency, key_space = self._mirror.settings.residency, key_space_of(subject)
-        hops = {region, *self._path_to(region)}
+        residency, key_space = self._membership.residency, key_space_of(subject)
+        hops = {region, *self._membership.path_to(region)}
         return not any(key_space in residency.kept_from(hop) for hop in hops)
 
     async def _ask(self, region: str, subject: str, search_s: float) -> Json:
         fingerprint = Fingerprint.of(subject, os.urandom(SALT_BYTES).hex())
         key_space = Fingerprint.of(key_space_of(subject), fingerprint.salt).digest
         kind, query = HASH_QUERY, fingerprint._asdict() | {"key_space": key_space}
-        is_too_old = region in self._too_old()
+        is_too_old = region in self._membership.unable_to_erase()
         if is_too_old and self._may_learn(region, subject):
             kind, query = QUERY, {"subject": subject}
         try:

@@ -1,11 +1,12 @@
 """What an erasure has to know about the other regions."""
 
 from schemas.partitioning import key_space_of
+from streams.federation.io.membership import Membership
+from streams.federation.standings import Standing
 from streams.security.gate import Target
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.entity_records import entity_record
-from streams.state.gossip.exchange import Exchange
-from streams.state.gossip.origins import Standing
+from streams.state.gossip.router import OriginRouter
 from streams.state.gossip.routes import OriginPartition
 from streams.state.repair.filtering import clear_writes
 
@@ -13,45 +14,43 @@ from streams.state.repair.filtering import clear_writes
 class Regions:
     """Answers from the directory and the routes, as they are now."""
 
-    def __init__(self, exchange: Exchange) -> None:
-        self.own = exchange.region
-        self._exchange = exchange
+    def __init__(self, membership: Membership, router: OriginRouter) -> None:
+        self.own = membership.region
+        self._membership = membership
+        self._router = router
 
     def counted(self) -> frozenset[str]:
         """Return the regions that have to confirm, ours too."""
-        return frozenset({self.own, *self._exchange.standings}) - self.evicted()
+        return frozenset({self.own, *self._membership.others()})
 
     def evicted(self) -> frozenset[str]:
         """Return the regions that never will."""
-        return frozenset(self._exchange.evicted())
+        return frozenset(self._membership.evicted())
 
     def too_old(self) -> frozenset[str]:
         """Return the regions with a node that knows no requests."""
-        entries = self._exchange.directory.entries
-        return frozenset(
-            name for name in self.counted() & entries.keys() if not entries[name].erases
-        )
+        return self._membership.unable_to_erase()
 
     def orphans(self) -> frozenset[str]:
         """Return the regions whose changes no longer reach any other."""
         mute = (Standing.EVICTED, Standing.NOT_REPLICATED)
-        return frozenset(name for name, one in self._exchange.standings.items() if one in mute)
+        return frozenset(self._membership.with_standing(*mute))
 
     def is_received(self, origin: str, partition: int) -> bool:
         """Tell whether more of a region's log is to be expected here."""
-        exchange = self._exchange
+        membership = self._membership
         if origin == self.own:
             return True
-        if exchange.standings.get(origin) is not Standing.ACTIVE:
+        if membership.standings.get(origin) is not Standing.ACTIVE:
             return False
-        route = exchange.routes.get(OriginPartition(origin, partition))
-        if origin in exchange.peers.linked or (route is not None and route.chosen):
+        route = self._router.routes.get(OriginPartition(origin, partition))
+        if origin in membership.peers.linked or (route is not None and route.chosen):
             return True
-        return any(map(exchange.trusts, exchange.path_to(origin, partition)[:1]))
+        return any(map(membership.trusts, membership.path_to(origin, partition)[:1]))
 
     def is_withheld(self, origin: str, entity_id: str) -> bool:
         """Tell whether a region's changes of an entity cannot come here."""
-        directory = self._exchange.directory
+        directory = self._membership.directory
         if origin == self.own or origin not in directory.entries:
             return False
         if directory.entries[origin].residency.entity_refusal(self.own, entity_id):
@@ -60,19 +59,19 @@ class Regions:
 
     def withheld_clear_offsets(self, entity: Entity) -> set[int]:
         """Return the offsets of our writes in an entity that stay here as clear text."""
-        if key_space_of(entity.entity_id) not in self._exchange.settings.residency.clear_text:
+        if key_space_of(entity.entity_id) not in self._membership.residency.clear_text:
             return set()
         writes = clear_writes(entity_record(entity, {}))
         return {write.offset for write in writes if write.region == self.own}
 
     def would_spread(self, origin: str, entity_id: str) -> bool:
         """Tell whether our record about a region's write could go where that region forbids it."""
-        exchange, key_space = self._exchange, key_space_of(entity_id)
-        entry = exchange.directory.entries.get(origin)
+        membership, key_space = self._membership, key_space_of(entity_id)
+        entry = membership.directory.entries.get(origin)
         if origin == self.own or entry is None or key_space not in entry.key_spaces:
             return False
-        ours, theirs = exchange.settings.residency, entry.residency
-        targets: list[str | Target] = [Target.EVERYWHERE, *(exchange.standings.keys() - {origin})]
+        ours, theirs = membership.residency, entry.residency
+        targets: list[str | Target] = [Target.EVERYWHERE, *(membership.standings.keys() - {origin})]
         return any(
             key_space in theirs.kept_from(target) and key_space not in ours.kept_from(target)
             for target in targets

@@ -35,27 +35,31 @@ class PeerSenders:
         shape: What the links to each peer keep to at first.
         make: Makes the sender to an address of a peer.
         on_change: Told when peers came or went.
+        links: An empty table that others read; it becomes the attribute.
+        on_gone: Told of each sender that is dropped.
 
     Attributes:
         senders: All of them; changed in place.
         links: By peer; changed in place.
         former: What senders that are gone have counted.
-        on_gone: Told of each sender that is dropped.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - nothing is assigned later
         self,
         peers: Peers,
         view: SettingsView,
         shape: Shape,
         make: Callable[[str, str, PeerLinks], OutboundSettings],
         on_change: Callable[[], None],
+        *,
+        links: dict[str, PeerLinks] | None = None,
+        on_gone: Callable[[OutboundSettings], None] = lambda _: None,
     ) -> None:
         self.peers = peers
         self.senders: list[OutboundSettings] = []
-        self.links: dict[str, PeerLinks] = {}
+        self.links = {} if links is None else links
         self.former = FormerLinks()
-        self.on_gone: Callable[[OutboundSettings], None] = lambda _: None
+        self._on_gone = on_gone
         self._listed: dict[str, list[OutboundSettings]] = {}
         self._learned: dict[str, LearnedSenders] = {}
         self._known_nodes = KnownNodes(view)
@@ -162,7 +166,7 @@ class PeerSenders:
         for sender in self.senders:
             if sender not in senders:
                 self.former.add(sender.status)
-                self.on_gone(sender)
+                self._on_gone(sender)
         self.senders[:] = senders
 
 

@@ -84,11 +84,11 @@ class Baselines:
         senders: Whose peers get what we make.
         settings: Limits.
         residency: A baseline goes to all peers, so only unrestricted records are trained on.
+        lease: Keeps `residency` recent enough to train by.
         erasure_cuts: Returns the offset in each partition before which records may be erased ones.
 
     Attributes:
         directory: What is held.
-        lease: Keeps `residency` recent enough to train by.
         made_count: How many this node has made since it started.
     """
 
@@ -100,6 +100,7 @@ class Baselines:
         senders: Sequence[OutboundSettings],
         settings: BaselineSettings,
         residency: Residency,
+        lease: Lease,
         erasure_cuts: Callable[[], Mapping[int, int]],
     ) -> None:
         self._region = region
@@ -108,7 +109,7 @@ class Baselines:
         self._settings = settings
         self._residency = residency
         self._erasure_cuts = erasure_cuts
-        self.lease = Lease()
+        self._lease = lease
         self._is_outdated = False  # the restrictions have changed since the chain began
         residency.listeners.append(self._on_restrictions)
         self.directory = Directory(settings.memory_bytes)
@@ -279,7 +280,7 @@ class Baselines:
                 added_bytes += record.size_bytes
             if added_bytes > SAMPLED_BYTES:
                 records, added_bytes = newest(records), 0
-        await self.lease.renew()  # a change outdates what is trained on them
+        await self._lease.renew()  # a change outdates what is trained on them
         return newest(records)
 
     async def _keep(self, content: bytes) -> None:

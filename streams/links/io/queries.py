@@ -91,10 +91,10 @@ class QueryServer:
         peer: str,
         handlers: Mapping[str, Handler],
         send: Callable[[bytes], None],
+        lease: Lease,
         on_progress: Callable[[int, float], None] = lambda *_: None,
-        lease: Lease | None = None,
     ) -> None:
-        self._lease = lease or Lease()
+        self._lease = lease
         self._on_progress = on_progress
         self._peer = peer
         self._handlers = handlers
@@ -140,9 +140,13 @@ class QueryServer:
 
 
 class Queries:
-    """The sessions that a node can ask over, and its own `handlers` by kind of query."""
+    """The sessions that a node can ask over, and its own `handlers` by kind of query.
 
-    def __init__(self, lease: Lease | None = None) -> None:
+    Args:
+        lease: Confirmed before each answer.
+    """
+
+    def __init__(self, lease: Lease) -> None:
         self.lease = lease
         self.handlers: dict[str, Handler] = {}
         self._clients: defaultdict[str, list[QueryClient]] = defaultdict(list)

@@ -15,6 +15,7 @@ from streams.links.io.queries import (
     QueryServer,
 )
 from streams.links.io.tunnels import Tunnel, Tunnels
+from streams.security.io.lease import Lease
 
 SERVICE: Final = "query"
 
@@ -22,8 +23,8 @@ SERVICE: Final = "query"
 class RegionQueries(Queries):
     """Asks other regions, and answers them from `handlers`."""
 
-    def __init__(self, tunnels: Tunnels) -> None:
-        super().__init__(tunnels.lease)
+    def __init__(self, tunnels: Tunnels, lease: Lease) -> None:
+        super().__init__(lease)
         self._tunnels = tunnels
         tunnels.services[SERVICE] = self._serve
 

@@ -15,7 +15,6 @@ from schemas.errors import DwcpError, LinkClosedError, LinkError, MalformedMessa
 from schemas.registry import Record
 from schemas.safe_text import safe_text
 from streams.links.channel import Port
-from streams.security.io.lease import Lease
 from transport.frame import FrameType
 
 TUNNELS_MAX: Final = 4_096  # of one session
@@ -144,7 +143,6 @@ class Tunnels:
     Attributes:
         services: What answers here, by name.
         tables: Of the inbound sessions.
-        lease: For services whose answers depend on the region's restrictions.
     """
 
     def __init__(
@@ -155,7 +153,6 @@ class Tunnels:
     ) -> None:
         self.services: dict[str, Service] = {}
         self.tables: list[TunnelTable] = []
-        self.lease = Lease()
         self._region = region
         self._trusts = trusts
         self._path_to = path_to

@@ -36,7 +36,7 @@ def mirror_status(
     return {
         "topics": topics,
         "rules": _rules(mirror, region),
-        "residency": {region: mirror.settings.residency.to_json()},
+        "residency": {region: mirror.membership.residency.to_json()},
         "batch_kernel": {region: ", ".join(sorted({kernel_name().value, *kernels}))},
         "kafka_limits": limits,
         "left_out": mirror.status.left_out(),

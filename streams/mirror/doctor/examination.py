@@ -40,6 +40,7 @@ from streams.mirror.positions.records import Position
 from streams.mirror.rules.rule import AT_EARLIEST
 from streams.mirror.target.partition import Partition, Transitions
 from streams.mirror.topics.topic import MirroredTopic
+from streams.security.io.lease import Lease
 from streams.settings_topic import SettingsView
 
 WORKERS: Final = 8
@@ -56,7 +57,7 @@ class _LocalQueries(Queries):
     """Asks an inspector in this process."""
 
     def __init__(self, answerer: Inspector) -> None:
-        super().__init__()
+        super().__init__(Lease.within_process())
         self._answerer = answerer
 
     async def ask(self, region: str, kind: str, arguments: Json, timeout_s: float = 0) -> Json:
@@ -71,7 +72,9 @@ class Examination:
         self.report = FlowReport(window or 0)
         self.preview = Preview(flow, self.report)
         self._flow = flow
-        self._source = Inspector(flow.source, flow.source_log, Queries(), lambda *_: "")
+        self._source = Inspector(
+            flow.source, flow.source_log, Queries(Lease.within_process()), lambda *_: ""
+        )
         queries = _LocalQueries(self._source)
         self._target = Inspector(flow.settings.region, flow.target_log, queries, lambda *_: "")
         self._takeover = Takeover(flow.target_log, self._target, cache_s=math.inf)

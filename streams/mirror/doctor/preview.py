@@ -16,6 +16,7 @@ from streams.mirror.groups.stored_homes import StoredHomes
 from streams.mirror.inspection.inspector import Inspector, or_raise
 from streams.mirror.mirrormaker.control_topic import control_spec
 from streams.mirror.model.marks import Loop, loop_text
+from streams.mirror.model.origin_rules import no_regions
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.retention import RETENTION_DEFAULTS
 from streams.mirror.model.source_topic import MAX_BYTES, SourceTopic
@@ -40,6 +41,8 @@ from streams.mirror.topics.plan import TopicPlan
 from streams.mirror.topics.provisioner import Provisioner
 from streams.mirror.topics.topic import MirroredTopic, topic_warnings
 from streams.mirror.topics.uncopied import Subject, UncopiedRecords
+from streams.security.io.lease import Lease
+from streams.security.residency import Residency
 from streams.settings_topic import SettingsView
 
 SAMPLES_MAX: Final = 100  # target topics from which the brokers' defaults are learned
@@ -52,6 +55,7 @@ class Flow(NamedTuple):
     source_log: Log
     target_log: Log
     settings: MirrorSettings
+    residency: Residency
     rules: Sequence[Rule]
     homes: Sequence[Home]
     replication_factor: int
@@ -119,9 +123,9 @@ class Preview:
         view.subscribe_deletions(f"{RULES}/", self._rules.forget)
         self._stored_homes = StoredHomes(log_, view, self.homes)
         self._ownership = TopicOwnership(
-            log_, MarkStore(view, self._rules), flow.source, self._source_ids
+            log_, MarkStore(view, self._rules, no_regions), flow.source, self._source_ids
         )
-        inspector = Inspector(settings.region, log_, Queries(), lambda *_: "")
+        inspector = Inspector(settings.region, log_, Queries(Lease.within_process()), lambda *_: "")
         self._provisioner = Provisioner(
             log_,
             self._ownership,
@@ -232,13 +236,15 @@ class Preview:
         returning.change(any_copy.key, any_copy)
         view.subscribe(RULES, RuleLoader(returning, lambda source: source == settings.region).load)
 
-        marks = MarkStore(view, returning)
+        marks = MarkStore(view, returning, no_regions)
         inherited = marks.origins.rules
         gate = TopicGate(
             self._flow.source,
-            settings.residency,
+            self._flow.residency,
             returning,
             inherited,
+            (),
+            no_regions,
             announced=marks.origins.announced,
         )
 

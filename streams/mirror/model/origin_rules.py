@@ -145,6 +145,11 @@ class OriginRule(NamedTuple):
         return self._replace(restrictions=restrictions, changed_ms=changed_ms)
 
 
+def no_regions() -> Federation:
+    """Return the federation of a cluster whose directory this process does not read."""
+    return {}
+
+
 class OriginKey(NamedTuple):
     """Names a stored rule. Each origin has its own, so nodes cannot undo each other's writes."""
 

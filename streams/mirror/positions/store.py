@@ -28,7 +28,7 @@ from streams.mirror.positions.records import claim_key
 from streams.mirror.positions.slot_contents import Change, PendingWrite, SlotContents
 from streams.mirror.sharing.workload import Duty, Workload
 from streams.ownership.assignment import Confirm
-from streams.ownership.io.membership import Membership
+from streams.ownership.io.membership import GroupMembership
 from streams.security.kafka_access import group_of
 
 log = structlog.get_logger(__name__)
@@ -68,7 +68,7 @@ class PositionStore:
         source: str,
         duty: Duty,
         *,
-        membership: Membership | None = None,
+        membership: GroupMembership | None = None,
         predecessors: Sequence["PositionStore"] = (),
         wants_transactions: bool = True,
     ) -> None:
@@ -82,7 +82,7 @@ class PositionStore:
         self._log = log_
         self._region = region
         self._id_prefix = f"{group_of(region)}-mirror-{source}-"
-        self._membership = membership or Membership()
+        self._membership = membership or GroupMembership()
         self._predecessors = predecessors
         self._unfenced = duty.slot_writers()
         self._claiming = [asyncio.Lock() for _ in self.contents]
@@ -308,7 +308,7 @@ class PositionStores:
         wants_transactions: Callable[[str], bool] = lambda _: True,
     ) -> None:
         self._wants_transactions = wants_transactions
-        self.membership = Membership()
+        self.membership = GroupMembership()
         self._log = log_
         self._region = region
         self._workload = workload
@@ -333,7 +333,7 @@ class PositionStores:
     def revoke(self, confirm: Confirm | None) -> None:
         """Follow a rebalance: all positions must be read again. See `Assignment.confirm`."""
         self._replace([*self._current])
-        self.membership = Membership(confirm)
+        self.membership = GroupMembership(confirm)
 
     def follow_rules(self) -> None:
         """Replace the stores that need the other kind of writer now."""

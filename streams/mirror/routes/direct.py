@@ -29,6 +29,7 @@ from streams.mirror.groups.stored_homes import HOMES
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.origin import Origin
+from streams.mirror.model.origin_rules import no_regions
 from streams.mirror.offset_sync.group_sync import LOOK_S
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.slot_contents import SlotContents
@@ -43,6 +44,7 @@ from streams.mirror.sharing.workload import Workload
 from streams.mirror.source.catalog import DENIED_RETRY_S
 from streams.mirror.topics.mark_store import MarkStore
 from streams.mirror.translation.translator import Translator
+from streams.security.io.lease import Lease
 from streams.settings_topic import SettingsView
 
 log = structlog.get_logger(__name__)
@@ -96,13 +98,13 @@ class DirectSource:
         self._log = source_log
         self._reverse_prefix = reverse_prefix
         self._source_rules = ReturningRules(self._target)
-        self._marks = MarkStore(SettingsView(source_log), self._source_rules)
+        self._marks = MarkStore(SettingsView(source_log), self._source_rules, no_regions)
         self._hidden_regions: set[str] = set()
         self._source_peers: set[str] = set()
         self._slot_count = 1
         self._slot_reader = SlotReader(source_log)
         self._slots: dict[tuple[str, int], SlotContents] = {}  # read for this look at the groups
-        self._queries = Queries()
+        self._queries = Queries(Lease.within_process())
         inspector = Inspector(source, source_log, self._queries, self._refusal)
         translator = Translator(
             Workload(source_log),
@@ -139,7 +141,7 @@ class DirectSource:
             return
         ours = self._mirror.inspector.queries
         view = SettingsView(self._log)
-        marks = self._marks = MarkStore(view, self._source_rules)
+        marks = self._marks = MarkStore(view, self._source_rules, no_regions)
         retries = partial(Retries, on=ROUND_ERRORS, source=self._source)
         jobs = (
             take_from_kafka(self._mirror, self._source, self._log, (marks, self._hidden_regions)),
@@ -271,6 +273,9 @@ async def _connect(asker: Queries, asker_region: str, answerer: Queries, region:
         server.on_query(query)
 
     client = QueryClient(region, send)
-    server = QueryServer(asker_region, answerer.handlers, client.on_reply, client.on_progress)
+    lease = Lease.within_process()
+    server = QueryServer(
+        asker_region, answerer.handlers, client.on_reply, lease, client.on_progress
+    )
     with asker.connected(region, client):
         await server.run()

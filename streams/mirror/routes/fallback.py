@@ -16,6 +16,7 @@ from connectors.timing import ROUND_ERRORS
 from schemas.errors import DwcpError, LogError, first_error
 from schemas.registry import Record
 from streams.mirror.mirror import Mirror
+from streams.mirror.model.origin_rules import no_regions
 from streams.mirror.protocol.messages import EVIDENCE, SourceNode
 from streams.mirror.protocol.units import Range
 from streams.mirror.rules.rules import Rules
@@ -23,6 +24,7 @@ from streams.mirror.source.session import MirrorSource
 from streams.mirror.source.shipper import LocalTarget
 from streams.mirror.target.upstream import Upstream
 from streams.mirror.topics.mark_store import MarkStore
+from streams.security.io.lease import nothing_to_confirm
 from streams.settings_topic import SettingsView
 
 log = structlog.get_logger(__name__)
@@ -99,9 +101,9 @@ async def take_from_kafka(
     the source's nodes refuse loops.
     """
     peers = sorted(mirror.regions - {source})
-    marks, regions = direct or (MarkStore(SettingsView(log_), Rules()), peers)
+    marks, regions = direct or (MarkStore(SettingsView(log_), Rules(), no_regions), peers)
     settings = replace(
-        mirror.source_settings(),
+        mirror.source_settings(nothing_to_confirm),  # the records come to this region
         marks=marks,
         gate=mirror.gate_of(source, marks, regions),
         groups=None,

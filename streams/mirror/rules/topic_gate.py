@@ -43,6 +43,7 @@ class TopicGate:
         rules: By which that cluster mirrors.
         inherited: What its topics have inherited.
         peers: The regions whose names begin those of its mirror topics.
+        federation: Returns the other regions, with their rules.
         announced: For another region's cluster, which this node reads directly: returns the
             restrictions that it stores, or None.
     """
@@ -51,8 +52,8 @@ class TopicGate:
     residency: Residency
     rules: Rules
     inherited: OriginRules
-    peers: Collection[str] = ()
-    federation: Callable[[], Federation] = dict
+    peers: Collection[str]
+    federation: Callable[[], Federation]
     announced: Callable[[], Restrictions | None] | None = None
 
     def refusal(self, topic: str, target: str, use: Use) -> str:
@@ -60,6 +61,11 @@ class TopicGate:
         if is_internal(topic):
             return f"{'it' if use is Use.MIRROR else topic} is Kafka's or DWCP's own topic"
         return next(filter(None, self._verdicts(topic, target, use)), "")
+
+    def copy_refusal(self, topic: str, target: str) -> str:
+        """Return why a region must not learn of a topic that is a copy; empty for other topics."""
+        is_copy = self.inherited.of(topic) or self.has_missed_rule(topic)
+        return self.refusal(topic, target, Use.SUMMARY) if is_copy else ""
 
     def origins(self, topic: str, topic_id: str = "") -> list[OriginRule]:
         """Return the rules that a copy of a topic inherits, beginning with its own region's."""

@@ -21,7 +21,7 @@ from streams.mirror.protocol.units import (
 )
 from streams.mirror.rules.rule import BATCH_BYTES_MAX, PRIORITIES
 from streams.mirror.source.outbox import Flight, Outbox
-from streams.security.io.lease import Confirm, nothing_to_confirm
+from streams.security.io.lease import Confirm
 from transport.amst.traffic import Traffic
 from transport.hde.controller import EncodingController
 
@@ -53,7 +53,7 @@ class Shipping:
     controller: EncodingController | None = field(default=None, kw_only=True)
     link: LinkControl | None = field(default=None, kw_only=True)
     adapts_window: bool = field(default=False, kw_only=True)
-    confirm: Confirm = field(default=nothing_to_confirm, kw_only=True)
+    confirm: Confirm = field(kw_only=True)
 
 
 class LocalTarget(NamedTuple):

@@ -6,8 +6,8 @@ while an operator's rule is reported until a command ends it: applications may s
 
 import shlex
 
+from streams.federation.departures import Departure
 from streams.mirror.model.copy_status import DOWN
-from streams.mirror.model.departure import Departure
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.topic_rows import MirrorHealth, TopicRow
 from streams.mirror.rules.naming import is_control

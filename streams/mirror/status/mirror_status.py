@@ -5,8 +5,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 from connectors.log import Log
 from connectors.timing import now_s
+from streams.federation.departures import Departures
 from streams.mirror.model.copy_status import LastKnown, SilentSource
-from streams.mirror.model.departure import Departures
 from streams.mirror.model.late_writes import PromotedPartition
 from streams.mirror.model.topic_rows import LeftOutTopic, TopicRow
 from streams.mirror.source.peer_lags import PeerLags
@@ -19,7 +19,7 @@ from streams.mirror.target.task import MirrorTask
 class MirrorStatus:
     """`tasks` is live, by source region; `peers` returns all regions that may mirror from ours.
 
-    Attributes:
+    Args:
         departures: Returns the regions that an operator has taken out.
     """
 
@@ -30,9 +30,10 @@ class MirrorStatus:
         tasks: Mapping[str, MirrorTask],
         lags: PeerLags,
         peers: Callable[[], Collection[str]],
+        departures: Callable[[], Departures],
     ) -> None:
         self.outlook = MirrorOutlook(region, log_, self._lagging_rows)
-        self.departures: Callable[[], Departures] = dict
+        self.departures = departures
         self._region = region
         self._tasks = tasks
         self._lags = lags

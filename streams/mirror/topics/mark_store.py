@@ -28,7 +28,7 @@ class MarkStore:
     """
 
     def __init__(
-        self, view: SettingsView, rules: Rules, federation: Callable[[], Federation] = dict
+        self, view: SettingsView, rules: Rules, federation: Callable[[], Federation]
     ) -> None:
         self.marks = Marks()
         self.origins = OriginStore(view, federation)

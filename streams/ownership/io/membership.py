@@ -8,7 +8,7 @@ from schemas.errors import LogError, WriterFencedError
 from streams.ownership.assignment import Confirm
 
 
-class Membership:
+class GroupMembership:
     """Whether a node may fence others on the strength of one assignment.
 
     Args:

@@ -52,13 +52,16 @@ class Lease:
         read: Brings them up to date; raises LogError.
     """
 
-    def __init__(
-        self, residency: Residency | None = None, read: Confirm = nothing_to_confirm
-    ) -> None:
-        self._residency = residency or Residency()
+    def __init__(self, residency: Residency, read: Confirm) -> None:
+        self._residency = residency
         self._read = read
         self._read_began: _Instant | None = None
         self._reading = asyncio.Lock()
+
+    @classmethod
+    def within_process(cls) -> Self:
+        """Return one that confirms nothing, for content that does not leave this process."""
+        return cls(Residency(), nothing_to_confirm)
 
     async def renew(self) -> None:
         """Read the restrictions, unless that was done lately. It waits for Kafka."""

@@ -41,22 +41,31 @@ log = structlog.get_logger(__name__)
 class RegionRestrictions:
     """One node's view of its region's announcements.
 
-    Attributes:
+    Args:
         own: What this node announces.
-        announced: The strictest of all.
-        residency: That, and what follows for the rows of tables; for every way out of the region.
+        view: The region's settings.
         tables: The inputs whose restrictions bind rows.
         with_tables: Adds the rules of those rows to some restrictions.
+
+    Attributes:
+        announced: The strictest of all.
+        residency: That, and what follows for the rows of tables; for every way out of the region.
         lease: Says whether `residency` is recent enough to send by.
         members: Of the node's consumer group; none until it has joined.
     """
 
-    def __init__(self, own: Announcement, view: SettingsView) -> None:
+    def __init__(
+        self,
+        own: Announcement,
+        view: SettingsView,
+        tables: TableMarks,
+        with_tables: Callable[[Restrictions, CopyNotices], Restrictions],
+    ) -> None:
         self.own = own
         self.announced = own.restrictions
         self.residency = Residency.of(own.restrictions)
-        self.tables = TableMarks(view)
-        self.with_tables: Callable[[Restrictions], Restrictions] = lambda announced: announced
+        self.tables = tables
+        self._with_tables = with_tables
         self.lease = Lease(self.residency, self._read)
         self.members: Collection[Member] = ()
         self._view = view
@@ -237,7 +246,8 @@ class RegionRestrictions:
             self._bind()
 
     def _bind(self) -> None:
-        before, after = self.residency.restrictions, self.with_tables(self.announced)
+        before = self.residency.restrictions
+        after = self._with_tables(self.announced, self.residency.copy_notices)
         for topic in self.tables.topics:
             regions = after.key_spaces.get(TABLES + topic)  # the stricter of its two
             if regions not in (None, before.key_spaces.get(TABLES + topic)):

@@ -13,14 +13,15 @@ from typing import Final
 from pydantic import ValidationError
 
 from schemas.errors import LogError, MalformedMessageError
+from streams.federation.io.membership import Membership
 from streams.links.io.queries import Queries
 from streams.mirror.rules.topic_gate import Use
 from streams.service_logs.history import History
 from streams.service_logs.io import appends
 from streams.service_logs.io.catalog import FRESH_S, LogCatalog, topic_of
-from streams.service_logs.io.regions import QUERY, Directory
+from streams.service_logs.io.regions import QUERY
 from streams.service_logs.io.stored_log import StoredLog
-from streams.service_logs.membership import WITHHELD, Copy, Holding, Membership, Survey
+from streams.service_logs.membership import WITHHELD, Copy, Holding, LogMembership, Survey
 from streams.service_logs.progress import Notice, Progress
 from streams.service_logs.records import Fence
 
@@ -30,21 +31,26 @@ ANSWER_S: Final = 15.0
 class Member:
     """`is_supported` says whether all nodes of the region can read logs with failover."""
 
-    def __init__(self, catalog: LogCatalog, queries: Queries, directory: Directory) -> None:
+    def __init__(self, catalog: LogCatalog, queries: Queries, federation: Membership) -> None:
         self.catalog = catalog
         self.queries = queries
-        self.directory = directory
+        self.federation = federation
         self.is_supported = False
         self._settings = catalog.settings
 
     async def survey(
-        self, name: str, regions: Collection[str], told: Membership, *, is_stored_here: bool = True
+        self,
+        name: str,
+        regions: Collection[str],
+        told: LogMembership,
+        *,
+        is_stored_here: bool = True,
     ) -> Survey:
         """Have these regions and all members store `told`, and say what they hold."""
         home = self.catalog.region
-        own = await self.holding(name, told if is_stored_here else Membership(), home)
+        own = await self.holding(name, told if is_stored_here else LogMembership(), home)
         survey = Survey(holdings={home: own}, unreachable={})
-        asked = {home, *self.directory.evicted()}
+        asked = {home, *self.federation.evicted()}
         while missing := sorted({*regions, *survey.membership.members} - asked):
             asked.update(missing)
             holdings = dict(survey.holdings)
@@ -58,7 +64,7 @@ class Member:
             survey = Survey(holdings=holdings, unreachable=unreachable)
         return survey
 
-    async def holding(self, name: str, told: Membership, sender: str) -> Holding:
+    async def holding(self, name: str, told: LogMembership, sender: str) -> Holding:
         """Store a membership, and only then look at the log's topics; raises LogError."""
         catalog = self.catalog
         await self._settings.catch_up()
@@ -125,7 +131,7 @@ class Member:
             return None
         known = self._settings.membership(stored.name).epoch
         if known and epoch > known:  # the copy came first; other nodes find it by the stored epoch
-            await self._settings.merge(stored.name, Membership(epoch=epoch), stored.origin)
+            await self._settings.merge(stored.name, LogMembership(epoch=epoch), stored.origin)
         return progress if epoch >= self._settings.membership(stored.name).epoch else None
 
     def notice(self, name: str) -> Notice:
@@ -162,12 +168,12 @@ class Member:
         await own.refresh()
         return None if own.history.epoch else own
 
-    async def _store(self, name: str, told: Membership, sender: str) -> None:
+    async def _store(self, name: str, told: LogMembership, sender: str) -> None:
         was_origin = self.catalog.region in told.residency
         if not told.epoch or was_origin or not await self.has_namesake(name):
             await self._settings.merge(name, told, sender)
 
-    async def ask(self, name: str, region: str, told: Membership) -> Holding | LogError:
+    async def ask(self, name: str, region: str, told: LogMembership) -> Holding | LogError:
         """Return the `holding` of another region, or why it gave none."""
         membership = told.model_dump(mode="json")
         query = {"log": name, "index": 0, "subscribe": False, "membership": membership}
@@ -176,7 +182,7 @@ class Member:
         except LogError as error:
             return error
         if "holding" not in reply:
-            return Holding(is_supported=False, has_plain_log=False, membership=Membership())
+            return Holding(is_supported=False, has_plain_log=False, membership=LogMembership())
         return Holding.model_validate(reply["holding"])
 
     def copy_of(self, stored: StoredLog) -> Copy:

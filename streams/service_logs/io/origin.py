@@ -18,7 +18,7 @@ from streams.service_logs.io.catalog import topic_of
 from streams.service_logs.io.member import Member
 from streams.service_logs.io.replicas import Replicas
 from streams.service_logs.io.stored_log import StoredLog
-from streams.service_logs.membership import Membership, Survey
+from streams.service_logs.membership import LogMembership, Survey
 from streams.service_logs.promotion import promote_command
 from streams.service_logs.records import Mark, OptIn
 
@@ -38,10 +38,10 @@ class Origin:
         topic = topic_of(name)
         if not self._settings.targets(name):
             await self._settings.catch_up()
-        directory = self._member.directory
-        members = self._settings.membership(name).members - {self._region, *directory.evicted()}
-        named_peers = [region for region in regions or () if region in directory.unanswered()]
-        others = [*dict.fromkeys([*directory.others(), *sorted(members), *named_peers])]
+        federation = self._member.federation
+        members = self._settings.membership(name).members - {self._region, *federation.evicted()}
+        named_peers = [region for region in regions or () if region in federation.unanswered]
+        others = [*dict.fromkeys([*federation.others(), *sorted(members), *named_peers])]
         gate = self._catalog.gate
         refusals = {region: gate.refusal(topic, region, Use.MIRROR) for region in others}
         if regions is None and members:
@@ -70,7 +70,7 @@ class Origin:
         await self._settings.renew_targets(name, regions, stored.topic_id, is_empty=is_empty)
         epoch = stored.history.epoch
         if epoch and not self._settings.membership(name).members.issuperset(regions):
-            await self._ask_all(name, regions, Membership())
+            await self._ask_all(name, regions, LogMembership())
             await self._enlist(name, epoch, regions)
         return stored
 
@@ -84,7 +84,7 @@ class Origin:
             return await self._check_opt_in(name, {*regions, *self._settings.targets(name)})
         self._check_origin(name)
         if epoch and not self._settings.membership(name).members.issuperset(regions):
-            await self._ask_all(name, regions, Membership())
+            await self._ask_all(name, regions, LogMembership())
         return epoch
 
     async def open_with_failover(self, name: str, feature: str) -> StoredLog:
@@ -103,7 +103,7 @@ class Origin:
         A silent target learns of the epoch when it returns.
         """
         regions = self._settings.targets(name)
-        survey = await self._ask_all(name, regions, Membership(), is_forced=True)
+        survey = await self._ask_all(name, regions, LogMembership(), is_forced=True)
         epoch = await self._first_epoch(name, survey)
         if not is_dry_run:
             await self._enlist(name, epoch, regions, is_forced=True)
@@ -157,7 +157,7 @@ class Origin:
         copy = self._catalog.latest(name)
         if copy is not None and copy.origin != self._region:
             self._check_origin(name)
-        return await self._first_epoch(name, await self._ask_all(name, regions, Membership()))
+        return await self._first_epoch(name, await self._ask_all(name, regions, LogMembership()))
 
     async def _first_epoch(self, name: str, survey: Survey) -> Epoch:
         epoch = survey.membership.epoch
@@ -196,7 +196,7 @@ class Origin:
             raise self._not_origin(name, known.epoch)
 
     async def _ask_all(
-        self, name: str, regions: Collection[str], told: Membership, *, is_forced: bool = False
+        self, name: str, regions: Collection[str], told: LogMembership, *, is_forced: bool = False
     ) -> Survey:
         survey = await self._member.survey(name, regions, told, is_stored_here=False)
         for region, holding in survey.holdings.items():
@@ -213,7 +213,7 @@ class Origin:
             return survey
         for region, reason in survey.unreachable.items():
             remedy = "Wait for it, or evict it if it is gone for good"
-            if region in self._member.directory.unanswered():
+            if region in self._member.federation.unanswered:
                 remedy = f"{region} has never answered: check its address, or name other `regions`"
             raise RegionUnreachableError(
                 f"all targets must answer to opt in or add one, and {region} does not: {reason}"

@@ -20,7 +20,7 @@ from streams.service_logs.errors import ForceNeededError, NotOptedInError
 from streams.service_logs.io.catalog import FRESH_S
 from streams.service_logs.io.member import ANSWER_S, Member
 from streams.service_logs.io.regions import QUERY
-from streams.service_logs.membership import Holding, Membership, Message, Survey
+from streams.service_logs.membership import Holding, LogMembership, Message, Survey
 from streams.service_logs.promotion import LOGS_MAX, check_after_loss, no_target, without_origin
 
 _NO_ANSWER: Final = "it has not reported this log in time"
@@ -39,7 +39,7 @@ class PromotionCheck:
         self._member = member
         self._catalog = member.catalog
         self._region = member.catalog.region
-        self._behind = cache(member.directory.behind)
+        self._behind = cache(member.federation.behind)
         self._holdings: defaultdict[str, dict[str, Holding]] = defaultdict(dict)  # by log
 
     async def run(self, within_s: float) -> list[LogReadiness]:
@@ -81,7 +81,7 @@ class PromotionCheck:
 
     async def _ask_older(self, region: str, names: Sequence[str]) -> None:
         for batch in _batches(names, WORKERS):
-            questions = (self._member.ask(name, region, Membership()) for name in batch)
+            questions = (self._member.ask(name, region, LogMembership()) for name in batch)
             for name, answer in zip(batch, await asyncio.gather(*questions), strict=True):
                 if isinstance(answer, Holding):
                     self._holdings[name][region] = answer
@@ -106,7 +106,7 @@ class PromotionCheck:
     def _members(self, name: str) -> set[str]:
         members = {self._region, *self._catalog.settings.membership(name).members}
         members.update(*(holding.membership.members for holding in self._holdings[name].values()))
-        return members - set(self._member.directory.evicted())
+        return members - set(self._member.federation.evicted())
 
     def _judge(self, name: str) -> Iterator[LogReadiness]:
         catalog = self._catalog
@@ -136,7 +136,7 @@ class PromotionCheck:
             if silent and target != self._region and isinstance(error, ForceNeededError):
                 return _unreported(name, origin, target, min(silent))
             return _refused(name, origin, target, error)
-        if origin in self._member.directory.evicted():
+        if origin in self._member.federation.evicted():
             row = finding(origin, target, Verdict.AT_RISK, without_origin(name, origin, target))
             return {**row, "log": name, "refusal": ""}
         return {**finding(origin, target, Verdict.READY), "log": name, "refusal": ""}

@@ -25,7 +25,7 @@ from streams.service_logs.io.reads import read_chunks, read_page
 from streams.service_logs.io.retries import QueuedCall, again_if_deleted
 from streams.service_logs.io.service import ServiceLogs
 from streams.service_logs.io.stored_log import StoredLog
-from streams.service_logs.membership import Membership
+from streams.service_logs.membership import LogMembership
 from streams.service_logs.records import Chunk, Snapshot
 from streams.service_logs.summary import LogSummary
 
@@ -164,7 +164,7 @@ class LogReads:
 
     async def _surveyed(self, name: str) -> dict[str, LogReplica]:
         """Without the origin, the regions are compared with the best copy."""
-        survey = await self._logs.member.survey(name, (), Membership())
+        survey = await self._logs.member.survey(name, (), LogMembership())
         best = survey.best(self._catalog.region)
         regions = {
             region: LogReplica(last_index=None, holds_all=None, reason=reason)

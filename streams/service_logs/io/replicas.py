@@ -37,7 +37,7 @@ class Replicas:
         ):
             return []
         targets = catalog.settings.targets(stored.name)
-        regions = sorted(targets.difference(self._member.directory.evicted()))
+        regions = sorted(targets.difference(self._member.federation.evicted()))
         return [self._replica(stored, region) for region in regions]
 
     async def run(self, tunnels: Tunnels) -> None:

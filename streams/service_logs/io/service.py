@@ -10,7 +10,7 @@ from streams.service_logs.io import transfer
 from streams.service_logs.io.catalog import LogCatalog
 from streams.service_logs.io.member import Member
 from streams.service_logs.io.origin import Origin
-from streams.service_logs.io.regions import QUERY, TRANSFER, WATCH, Directory, Tunnels
+from streams.service_logs.io.regions import QUERY, TRANSFER, WATCH, Tunnels
 from streams.service_logs.io.replicas import Replicas
 from streams.service_logs.io.status import StatusRows
 from streams.service_logs.io.takeover import Takeover
@@ -26,29 +26,28 @@ class ServiceLogs:
         mirror: Mirror,
         tunnels: Tunnels | None,
         queries: Queries,
-        directory: Directory,
         *,
         accepts: bool = True,
     ) -> None:
-        settings = mirror.settings
+        settings, federation = mirror.settings, mirror.membership
         self.catalog = LogCatalog(
             settings.region,
             mirror.settings_view,
             mirror.gate,
             lambda: mirror.replication_factor,
         )
-        self.member = Member(self.catalog, queries, directory)
+        self.member = Member(self.catalog, queries, federation)
         self.replicas = Replicas(self.member)
         self.origin = Origin(self.member, self.replicas)
         self.takeover = Takeover(self.member, self.origin, tunnels)
         self.target = Target(self.member, mirror, accepts=accepts)
         self._upkeep = Upkeep(self.member, self.target)
-        self.status = StatusRows(self.catalog, self.replicas, self._upkeep, directory).rows
+        self.status = StatusRows(self.catalog, self.replicas, self._upkeep, federation).rows
         self._tunnels = tunnels
         queries.handlers[QUERY] = self.target.answer
         if tunnels is not None:
             tunnels.services[WATCH] = self.target.serve_watch
-            tunnels.services[TRANSFER] = partial(transfer.serve, self.catalog, settings.lease)
+            tunnels.services[TRANSFER] = partial(transfer.serve, self.catalog, federation.lease)
 
     def assign(self, assignment: Assignment) -> None:
         """Follow a rebalance of the region's consumer group."""

@@ -12,7 +12,7 @@ from streams.mirror.model.origin_rules import INHERITED, OriginRule
 from streams.security.io.notices import post_copy_notices
 from streams.security.residency import Residency
 from streams.service_logs.epochs import Epoch
-from streams.service_logs.membership import Membership
+from streams.service_logs.membership import LogMembership
 from streams.settings_topic import SettingsView
 from streams.topics import SERVICE_LOGS
 
@@ -23,7 +23,7 @@ EPOCHS: Final = "service-log-epoch/"  # `<log>/<number>/<origin>`
 MEMBERS: Final = "service-log-member/"  # `<log>/<region>`
 EXPLICIT: Final = "service-log-explicit/"  # `<log>`: only appends over HTTP choose its targets
 CATCH_UP_S: Final = 15.0
-_NO_FAILOVER: Final = Membership.model_construct()
+_NO_FAILOVER: Final = LogMembership.model_construct()
 
 
 class LogSettings:
@@ -38,7 +38,7 @@ class LogSettings:
     ) -> None:
         self.view = view
         self.explicit = self.view.table(EXPLICIT)
-        self.memberships: dict[str, Membership] = {}
+        self.memberships: dict[str, LogMembership] = {}
         self.epoch_read_s: dict[str, float] = {}  # when this node last read an epoch of a log
         self._region = region
         self._residency = residency
@@ -54,14 +54,14 @@ class LogSettings:
         """Read all that any node has stored by now; raises LogError."""
         await self.view.catch_up(CATCH_UP_S)
 
-    def membership(self, name: str) -> Membership:
+    def membership(self, name: str) -> LogMembership:
         """Return that of a log; without failover it has no epoch."""
         return self.memberships.get(name, _NO_FAILOVER)
 
-    def as_origin(self, name: str, epoch: Epoch, members: Iterable[str]) -> Membership:
+    def as_origin(self, name: str, epoch: Epoch, members: Iterable[str]) -> LogMembership:
         """Return what the regions of a log have to store before this one writes it."""
         residency = {self._region: self._own_limit(name)}
-        added = Membership(epoch=epoch, members=frozenset(members), residency=residency)
+        added = LogMembership(epoch=epoch, members=frozenset(members), residency=residency)
         return self.membership(name).merge(added)
 
     def targets(self, name: str) -> set[str]:
@@ -99,7 +99,7 @@ class LogSettings:
         """Keep logs from getting all regions as targets, as one written through Kafka does."""
         await self.view.save({EXPLICIT + name: True for name in names if name not in self.explicit})
 
-    async def merge(self, name: str, told: Membership, sender: str) -> None:
+    async def merge(self, name: str, told: LogMembership, sender: str) -> None:
         """Store what is new in a membership. Only a region itself changes its residency rule."""
         known = self.membership(name)
         facts: dict[str, object] = {}
@@ -129,22 +129,22 @@ class LogSettings:
     def _on_epoch(self, key: str, _: Any) -> None:
         name, number, origin = key.split("/")
         self.epoch_read_s[name] = time.monotonic()
-        self._learn(name, Membership(epoch=Epoch(int(number), origin)))
+        self._learn(name, LogMembership(epoch=Epoch(int(number), origin)))
 
     def _on_member(self, key: str, _: Any) -> None:
         name, region = key.split("/")
-        self._learn(name, Membership(members=frozenset([region])))
+        self._learn(name, LogMembership(members=frozenset([region])))
 
     def _on_residency(self, key: str, regions: Any) -> None:
         name, origin = key.removeprefix(SERVICE_LOGS).split("/")
         limit = self._own_limit(name) if origin == self._region else regions
-        self._learn(name, Membership(residency={origin: limit}))
+        self._learn(name, LogMembership(residency={origin: limit}))
 
     def _on_restrictions(self) -> None:
         for name, membership in list(self.memberships.items()):
             if self._region in membership.residency:
-                self._learn(name, Membership(residency={self._region: self._own_limit(name)}))
+                self._learn(name, LogMembership(residency={self._region: self._own_limit(name)}))
 
-    def _learn(self, name: str, fact: Membership) -> None:
+    def _learn(self, name: str, fact: LogMembership) -> None:
         self.memberships[name] = self.membership(name).merge(fact)
         self._on_change(name)

@@ -7,12 +7,12 @@ from typing import Final
 
 from connectors.timing import now_s
 from schemas.errors import LogError
-from streams.mirror.model.departure import Departure
+from streams.federation.departures import Departure
+from streams.federation.io.membership import Membership
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import StaleTermError
 from streams.service_logs.halts import KEPT_FOR_STRANDED
 from streams.service_logs.io.catalog import LogCatalog, topic_of
-from streams.service_logs.io.regions import Directory
 from streams.service_logs.io.replica import Replica
 from streams.service_logs.io.replicas import Replicas
 from streams.service_logs.io.stored_log import StoredLog
@@ -29,12 +29,12 @@ class StatusRows:
     """One row for each log with failover, and for each origin of another log."""
 
     def __init__(
-        self, catalog: LogCatalog, replicas: Replicas, upkeep: Upkeep, directory: Directory
+        self, catalog: LogCatalog, replicas: Replicas, upkeep: Upkeep, federation: Membership
     ) -> None:
         self._catalog = catalog
         self._replicas = replicas
         self._upkeep = upkeep
-        self._directory = directory
+        self._federation = federation
 
     def rows(self) -> list[LogStatus]:
         """Return them by name and origin."""
@@ -136,7 +136,7 @@ class StatusRows:
         text = f"{region}: {replica.trouble}"
         if replica.progress is not None:
             return text
-        departure = self._directory.departures().get(region)
+        departure = self._federation.departures().get(region)
         if departure is None or departure is Departure.DISTANT:
             return text
         return f"{text}; {departure.describe(region)}"
@@ -148,7 +148,7 @@ class StatusRows:
             if time.monotonic() - read_s > TAKEOVER_S:
                 remedy = "if that takeover failed, promote again"
                 yield f"the history of {later} is not here yet; {remedy}"
-        elif catalog.epoch_of(stored) and stored.origin in self._directory.evicted():
+        elif catalog.epoch_of(stored) and stored.origin in self._federation.evicted():
             remedy = without_origin(stored.name, stored.origin, catalog.region)
             yield f"{remedy}, or delete {stored.topic}"
         elif stored.origin == catalog.region and not catalog.settings.targets(stored.name):

@@ -32,7 +32,7 @@ from streams.service_logs.io.member import Member
 from streams.service_logs.io.origin import Origin
 from streams.service_logs.io.regions import Tunnels
 from streams.service_logs.io.stored_log import StoredLog
-from streams.service_logs.membership import Copy, Membership, Survey
+from streams.service_logs.membership import Copy, LogMembership, Survey
 from streams.service_logs.promotion import copy_to_take
 from streams.service_logs.records import Begin, Open
 
@@ -77,8 +77,8 @@ class Takeover:
                     epoch = Epoch(first.number + 1, self._region)
                     return Promotion(epoch, self._member.copy_of(plain), survey.unreachable)
             # A region that has lost its Kafka does not know the members.
-            regions = self._settings.membership(name).members or self._member.directory.others()
-            survey = await self._member.survey(name, regions, Membership())
+            regions = self._settings.membership(name).members or self._member.federation.others()
+            survey = await self._member.survey(name, regions, LogMembership())
             plan = self._plan(name, survey, is_forced=is_forced)
             if discards_slip and (copy := self._before_slip(name, plan.copy, is_forced=is_forced)):
                 epoch = self._next_epoch(survey, copy)

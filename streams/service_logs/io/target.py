@@ -19,7 +19,7 @@ from streams.mirror.rules.rule import Rule
 from streams.service_logs.io.catalog import FRESH_S, topic_of
 from streams.service_logs.io.member import Member
 from streams.service_logs.io.stored_log import StoredLog
-from streams.service_logs.membership import Membership
+from streams.service_logs.membership import LogMembership
 from streams.service_logs.progress import Progress
 from streams.service_logs.promotion import LOGS_MAX
 from streams.topics import SERVICE_LOGS
@@ -65,7 +65,7 @@ class Target:
                 "holdings": {log: held.model_dump(mode="json") for log, held in holdings.items()}
             }
         if "membership" in query:
-            told = Membership.model_validate(query["membership"])
+            told = LogMembership.model_validate(query["membership"])
             holding = await self._member.holding(name, told, origin)
             return {"holding": holding.model_dump(mode="json")}
         refusal = await self._ensure_rule(origin, topic, may_add=query["subscribe"])

@@ -14,7 +14,7 @@ from streams.service_logs.io import appends
 from streams.service_logs.io.member import Member
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.io.target import Target
-from streams.service_logs.membership import Membership
+from streams.service_logs.membership import LogMembership
 from streams.service_logs.records import Mark
 
 ROUND_S: Final = 1.0
@@ -70,7 +70,7 @@ class Upkeep:
         retries = Retries("service_log.copies_unknown", on=DwcpError, is_optional=True)
 
         async def look_for_copies(name: str) -> None:
-            survey = await self._member.survey(name, (), Membership())
+            survey = await self._member.survey(name, (), LogMembership())
             if survey.copies or survey.unreachable:
                 self.deleted.add(name)
             else:
@@ -171,7 +171,7 @@ class Upkeep:
             return
         await self._settings.catch_up()
         if self._lacks_targets(stored):
-            others = self._member.directory.others()
+            others = self._member.federation.others()
             gate = self._catalog.gate
             allowed = [name for name in others if not gate.refusal(stored.topic, name, Use.MIRROR)]
             await self._settings.add_targets(stored.name, allowed)

@@ -26,11 +26,11 @@ from schemas.partitioning import partition_of
 from schemas.registry import Record, decode_event, encode_event
 from schemas.state_records import changes_of
 from streams import topics
+from streams.federation.directory import RegionEntry
+from streams.federation.io.directory_store import read_published
 from streams.security.residency import Residency
 from streams.state.admin.resending import Resender
 from streams.state.crdt.entity_records import positions, vector_of
-from streams.state.gossip.directory import RegionEntry
-from streams.state.gossip.directory_store import read_published
 from streams.state.records.conversion import original_offset
 from streams.state.records.dead_letters import Place
 from streams.state.records.previews import PREVIEW_OFFSET

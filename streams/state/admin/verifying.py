@@ -34,7 +34,9 @@ async def compare_all(verifier: Verifier, remote: RemoteState) -> list[dict[str,
         for row in origins_json(exchange)
         if row["state"] == "down"
         and not (row["is_peer"] or row["path"])
-        and any(exchange.holders(OriginPartition(row["origin"], p)) for p in row["partitions"])
+        and any(
+            exchange.router.holders(OriginPartition(row["origin"], p)) for p in row["partitions"]
+        )
     ]
     if missing:  # each comparison would wait in vain for us to catch up
         return missing
@@ -42,7 +44,7 @@ async def compare_all(verifier: Verifier, remote: RemoteState) -> list[dict[str,
 
     async def compare_remote(region: str) -> None:
         for partition in sorted(exchange.partitions.active):
-            if not exchange.has_link(OriginPartition(region, partition)):
+            if not exchange.router.has_link(OriginPartition(region, partition)):
                 try:
                     comparisons.append(await remote.verify(region, partition))
                 except DwcpError as error:

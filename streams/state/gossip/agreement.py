@@ -10,9 +10,9 @@ from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
 
+from streams.federation.directory import RegionEntry
+from streams.federation.standings import Standing
 from streams.ownership.assignment import MERGE_RULES, Assignment
-from streams.state.gossip.directory import RegionEntry
-from streams.state.gossip.origins import Standing
 
 _REASONS: Final = {
     0: "runs an earlier release: upgrade it, and set `state.merge_rules: 2`",

@@ -98,7 +98,7 @@ class ForkCheck:
             }
             self._heard.set()
         for number in partitions.intersection(message.get("forked", ())):
-            self._exchange.note_fork(OriginPartition(peer, number))
+            self._exchange.histories.note_fork(OriginPartition(peer, number))
 
     async def run(self) -> list[LogForkedError]:
         """Wait for the peer's records, and stop the partitions that lack them."""

@@ -1,73 +1,14 @@
-"""What a region may lack of an origin's log, and what it tells its neighbours of that. Pure.
-
-A withheld change leaves a gap that names no key-space, and its offset is never read again. So a
-region suspects every key-space that a rule may have withheld, until a refill proves it whole.
-"""
+"""Which key-spaces a gap in a forwarded record may hide, and the warnings about gaps. Pure."""
 
 from collections.abc import Iterator, Mapping, Sequence
 
 from schemas.clocks import stamp_wall_ms
+from streams.federation.directory import Directory
+from streams.federation.gaps import Gaps
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.security.gate import Setting
-from streams.state.gossip.directory import Directory, RegionEntry
 from streams.state.repair.excluded import Holding
-from streams.state.repair.rulebook import Gaps, Rulebook
-
-
-def gaps_by_rules(
-    region: str, earlier: RegionEntry | None, entry: RegionEntry, noted: Gaps, time_ms: int
-) -> Gaps:
-    """Return what an origin's entry adds to the `noted` gaps. It replaced `earlier` at a time."""
-    kept = tuple(entry.residency.kept_from(region))
-    allowed_in_clear = set(noted.clear_text).difference(entry.clear_text)
-    changed = set(kept)
-    is_first_contact = earlier is None and noted.is_exhaustive
-    begun = [] if is_first_contact else [name for name in kept if noted.is_mended(name)]
-    if earlier is not None:
-        changed.update(
-            earlier.residency.kept_from(region), {*earlier.clear_text} & allowed_in_clear
-        )
-    return Gaps(
-        key_spaces=kept,
-        missed=(*kept, *sorted(allowed_in_clear)),
-        clear_text=entry.clear_text,
-        since_ms=dict.fromkeys(begun, time_ms),
-        until_ms=dict.fromkeys(sorted(changed), time_ms),
-    )
-
-
-def with_times(stored: Gaps, time_ms: int) -> Gaps:
-    """Complete the gaps that an earlier release has stored with an entry of some time.
-
-    It did not note when a rule began, so any earlier write may have arrived and been removed.
-    """
-    if stored.until_ms:
-        return stored
-    replaced = tuple(name for name in stored.thinned if name not in stored.clear_text)
-    names = (*stored.key_spaces, *stored.clear_text, *stored.missed, *replaced)
-    since_ms = dict.fromkeys(stored.missed, time_ms)
-    until_ms = dict.fromkeys(names, time_ms)
-    return stored.join(Gaps(missed=replaced, since_ms=since_ms, until_ms=until_ms))
-
-
-def published_gaps(region: str, directory: Directory, gaps: Mapping[str, Gaps]) -> dict[str, int]:
-    """Return `RegionEntry.gaps_until_ms`. A refill does not mend the records we forward."""
-    latest: dict[str, int] = {}
-    for origin in gaps.keys() & directory.entries.keys():
-        noted = gaps[origin]
-        if not (noted.key_spaces or noted.clear_text):
-            continue
-        entry = directory.entries[origin]
-        allowed = set(noted.key_spaces).difference(entry.residency.kept_from(region))
-        for name in allowed | set(noted.clear_text).difference(entry.clear_text):
-            latest[name] = max(latest.get(name, 0), noted.until_ms.get(name, 0))
-    return dict(sorted(latest.items()))
-
-
-def tells_of(entry: RegionEntry, other: RegionEntry) -> bool:
-    """Tell whether an entry publishes all gaps that another does."""
-    ours = entry.gaps_until_ms
-    return all(ours.get(name, -1) >= end_ms for name, end_ms in other.gaps_until_ms.items())
+from streams.state.repair.rulebook import Rulebook
 
 
 def missed_on(

@@ -7,13 +7,14 @@ from typing import Final
 import structlog
 
 from schemas.partitioning import key_space_of
+from streams.federation.gaps import Gaps
+from streams.federation.io.directory_store import DirectoryStore
 from streams.monitoring.problems import Problem
 from streams.state.crdt.entity import Entity
-from streams.state.gossip.directory_store import DirectoryStore
 from streams.state.gossip.gaps import gap_problems, holding_problems
 from streams.state.repair.excluded import ExcludedScan, exclusions
 from streams.state.repair.refiller import OpenGaps
-from streams.state.repair.rulebook import Gaps, Rulebook
+from streams.state.repair.rulebook import Rulebook
 from streams.state.repair.transfer import StateTransfers
 
 log = structlog.get_logger(__name__)

@@ -59,7 +59,7 @@ class PeerKafkas:
             self._check_unidentified(port)
             return
         self._strangers_s.pop((port.peer, port.peer_node), None)
-        self._exchange.check_origin(port.peer, log_id)
+        self._exchange.histories.check_origin(port.peer, log_id)
         if port.session.peer_kafka_id != self._offsets_id(port.peer):
             self._check_open_sessions(port, self._ports)
             self._check_listed(port)
@@ -86,7 +86,7 @@ class PeerKafkas:
         """Store which Kafka a peer's address leads to; raises LogError."""
         kafka_id = port.session.peer_kafka_id
         with contextlib.suppress(PeerRefusedError):  # `StateSender` may serve such a peer
-            self._exchange.check_origin(port.peer, log_id)
+            self._exchange.histories.check_origin(port.peer, log_id)
             if kafka_id and self._listed_ids.get(port.peer) != kafka_id:
                 await self._view.save({PREFIX + port.peer: kafka_id})
 
@@ -106,7 +106,10 @@ class PeerKafkas:
     def _check_listed(self, port: _Port) -> None:
         peer, region = port.peer, self._exchange.region
         known_id = self._known_id(peer)
-        if peer in self._exchange.peers.linked and known_id not in ("", port.session.peer_kafka_id):
+        if peer in self._exchange.membership.peers.linked and known_id not in (
+            "",
+            port.session.peer_kafka_id,
+        ):
             raise PeerRefusedError(
                 "region_log",
                 f"node {port.peer_node} uses another Kafka than the {peer!r} that {region!r} last "

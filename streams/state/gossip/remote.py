@@ -22,7 +22,8 @@ class RemoteState:
     def __init__(self, exchange: Exchange, verifier: Verifier) -> None:
         self.exchange = exchange
         self._verifier = verifier
-        exchange.tunnels.services |= {OFFSETS: self._tell_offsets, VERIFY: self._tell_verdict}
+        self._tunnels = exchange.membership.tunnels
+        self._tunnels.services |= {OFFSETS: self._tell_offsets, VERIFY: self._tell_verdict}
 
     async def offsets(
         self, region: str, partition: int, wanted: Mapping[str, int] | None = None
@@ -32,7 +33,7 @@ class RemoteState:
         A region answers at once. If that falls short of `wanted`, it answers again when it gets
         there, or gives up after a while. Releases up to 0.6.0 close the tunnel instead.
         """
-        with contextlib.closing(self.exchange.tunnels.open(region, OFFSETS, partition)) as tunnel:
+        with contextlib.closing(self._tunnels.open(region, OFFSETS, partition)) as tunnel:
             tunnel.send(json.dumps(wanted or {}).encode())
             vector = await tunnel.receive_json(OFFSETS_S)
             if not covers(vector, wanted or {}):
@@ -48,7 +49,7 @@ class RemoteState:
         Raises:
             DwcpError: No answer came.
         """
-        verdict = await self.exchange.tunnels.ask(region, VERIFY, partition, VERIFY_S)
+        verdict = await self._tunnels.ask(region, VERIFY, partition, VERIFY_S)
         return {**verdict, "peer": region}
 
     async def _tell_offsets(self, tunnel: Tunnel) -> None:

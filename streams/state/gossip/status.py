@@ -9,9 +9,9 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
+from streams.federation.standings import Standing
 from streams.monitoring.problems import Problem, ProblemKind, Severity, name_partitions
 from streams.state.gossip.exchange import Exchange
-from streams.state.gossip.origins import Standing
 from streams.state.gossip.routes import DOWN_S, Kind, OriginPartition, Route
 from streams.state.partitions.open_transactions import HELD_BACK_S
 from streams.state.repair.progress import Progress
@@ -46,7 +46,7 @@ def origin_routes(exchange: Exchange) -> list[OriginRoute]:
     """Return one for each origin, or several if its partitions take different routes."""
     now_s = time.monotonic()
     groups = defaultdict[OriginRoute, list[int]](list)
-    for origin in exchange.standings:
+    for origin in exchange.membership.standings:
         for partition in sorted(exchange.partitions.active):
             groups[_route_of(exchange, OriginPartition(origin, partition), now_s)].append(partition)
     return [route._replace(partitions=tuple(numbers)) for route, numbers in groups.items()]
@@ -62,17 +62,17 @@ def origins_json(exchange: Exchange) -> list[dict[str, Any]]:
             "path": list(route.path),
             "reason": str(route.reason or ""),
             "partitions": list(route.partitions),
-            "is_peer": route.origin in exchange.peers.linked,
+            "is_peer": route.origin in exchange.membership.peers.linked,
         }
         for route in origin_routes(exchange)
     ]
 
 
 def _route_of(exchange: Exchange, key: OriginPartition, now_s: float) -> OriginRoute:
-    origin, route = key.origin, exchange.routes.get(key)
-    if (standing := exchange.standings[origin]) is not Standing.ACTIVE:
+    origin, route = key.origin, exchange.router.routes.get(key)
+    if (standing := exchange.membership.standings[origin]) is not Standing.ACTIVE:
         return OriginRoute(origin, standing.value)
-    if fork := exchange.fork(key):
+    if fork := exchange.histories.fork(key):
         return OriginRoute(origin, "down", reason=Reason(fork, kind=ProblemKind.LOG_FORKED))
     if blocked := exchange.transfers.blocked(*key):
         return OriginRoute(origin, "down", reason=Reason(blocked.text, blocked.remedy))
@@ -87,7 +87,7 @@ def _route_of(exchange: Exchange, key: OriginPartition, now_s: float) -> OriginR
 
 def writes_marks(exchange: Exchange, origin: str) -> bool:
     """Tell whether an origin writes time marks, as every release with a directory entry does."""
-    return origin in exchange.directory.entries
+    return origin in exchange.membership.directory.entries
 
 
 def silence(exchange: Exchange, key: OriginPartition) -> str:
@@ -101,7 +101,7 @@ def _silence(exchange: Exchange, key: OriginPartition, limit_s: float) -> Reason
     The origin's nodes cannot read past an open transaction either, so they report no lag. But their
     marks of time stop, and that shows over any number of hops.
     """
-    now_s, origin, route = time.monotonic(), key.origin, exchange.routes.get(key)
+    now_s, origin, route = time.monotonic(), key.origin, exchange.router.routes.get(key)
     if route is None or route.chosen is None or not route.path(now_s):
         return None
     # A Kafka that is read while its nodes are down gets no marks.
@@ -146,10 +146,12 @@ def transfer_warnings(exchange: Exchange, routes: Iterable[OriginRoute]) -> Iter
 
 def directory_json(exchange: Exchange) -> list[dict[str, Any]]:
     """Return every other region that is known; `neighbours` is null where it has no entry."""
-    entries = exchange.directory.entries
-    routed = {key.origin for key, advertised in exchange.advertised.items() if advertised.path}
+    entries = exchange.membership.directory.entries
+    routed = {
+        key.origin for key, advertised in exchange.router.advertised.items() if advertised.path
+    }
     if not exchange.partitions.active:  # this node receives no state, but can reach them
-        routed.update(exchange.distant_regions())
+        routed.update(exchange.membership.distant_regions())
     return [
         {
             "region": region,
@@ -157,14 +159,14 @@ def directory_json(exchange: Exchange) -> list[dict[str, Any]]:
             "has_route": region in routed,
             "neighbours": list(entries[region].neighbours) if region in entries else None,
         }
-        for region, standing in exchange.standings.items()
+        for region, standing in exchange.membership.standings.items()
     ]
 
 
 def _reason(exchange: Exchange, key: OriginPartition, route: Route | None, now_s: float) -> Reason:
     origin, region = key.origin, exchange.region
     if route is not None and (route.chosen or route.refusal):
-        for neighbour in (origin, *sorted(exchange.holders(key))):
+        for neighbour in (origin, *sorted(exchange.router.holders(key))):
             if transfer := _transfer(exchange, neighbour):
                 return transfer
     if route is not None and route.refusal:
@@ -174,10 +176,12 @@ def _reason(exchange: Exchange, key: OriginPartition, route: Route | None, now_s
         return Reason(
             f"{via} has sent nothing for over {DOWN_S:g} s", f"see `dwcp status` in {via}"
         )
-    untrusted = sorted(region for region in exchange.holders(key) if not exchange.trusts(region))
+    untrusted = sorted(
+        region for region in exchange.router.holders(key) if not exchange.membership.trusts(region)
+    )
     if untrusted:
         remedy = "set `gossip: {enabled: true}`"
-        if exchange.settings.is_gossip_enabled:
+        if exchange.membership.trust.is_gossip_enabled:
             remedy = f"add {untrusted[0]} to `peers`"
         remedy += f" in {region}, or link with {origin}"
         return Reason(f"{untrusted[0]} has them but may not forward", remedy)
@@ -186,7 +190,7 @@ def _reason(exchange: Exchange, key: OriginPartition, route: Route | None, now_s
 
 def _without_offer(exchange: Exchange, origin: str) -> Reason:
     """Say why nobody offers an origin's changes."""
-    if origin in exchange.linked:
+    if origin in exchange.membership.callers:
         remedy = (
             f"if that lasts, see `dwcp status` in {origin}, or set `state.replicated: false` "
             "there if it keeps no state"
@@ -195,7 +199,10 @@ def _without_offer(exchange: Exchange, origin: str) -> Reason:
     if origin in exchange.givers.values():
         remedy = f"check its `peers` and the firewall, and see `dwcp status` in {origin}"
         return Reason(f"{origin} answers, but has no link to this node", remedy)
-    if origin in exchange.peers.linked and origin not in exchange.directory.entries:
+    if (
+        origin in exchange.membership.peers.linked
+        and origin not in exchange.membership.directory.entries
+    ):
         cause = f"it has not connected to {exchange.region} yet"
         return Reason(cause, "check its nodes, and its `peers`")
     return Reason(

@@ -10,8 +10,8 @@ from schemas.amendments import SWITCH
 from schemas.changes import WITHHELD, is_withheld
 from schemas.errors import EventError, MissingOriginError
 from schemas.state_records import MARK, changes_of
+from streams.federation.directory import RegionEntry
 from streams.security.residency import Residency
-from streams.state.gossip.directory import RegionEntry
 from streams.state.records.previews import PREVIEW_OFFSET, is_wanted
 from streams.state.records.replication import Copied, read_copied
 from streams.state.snapshots.last_records import LastRecord

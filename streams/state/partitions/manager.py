@@ -39,10 +39,11 @@ from connectors.supervisor import in_module, vital
 from schemas.errors import DwcpError, LogError
 from schemas.log_trouble import LogTroubleError
 from streams.ownership.assignment import Confirm
-from streams.ownership.io.membership import Membership
+from streams.ownership.io.membership import GroupMembership
 from streams.ownership.moves import Steps
 from streams.security.kafka_access import group_of
 from streams.settings_topic import SettingsView
+from streams.state.crdt.coverage import Vector
 from streams.state.crdt.field_types import Merges
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.store import StateStore
@@ -82,6 +83,7 @@ class StateSettings:
 
     region: str
     partition_count: int
+    neighbour_vectors: Callable[[int], list[Vector]]
     merges: Merges = field(default_factory=dict)
     encryption: Encryption | None = None
     schema_ids: SchemaIds | None = None
@@ -151,7 +153,8 @@ class PartitionManager:
         self._assignments: dict[int, _Assignment] = {}
         store = StateStore(settings.region, settings.partition_count, _Readable(self._owned, {}))
         keys = settings.encryption
-        self.view = StateView(store, log_, settings.merges, keys.open_value if keys else None)
+        opened = keys.open_value if keys else None
+        self.view = StateView(store, log_, settings.merges, opened, settings.neighbour_vectors)
         self.view.readable = _Readable(self._owned, self._assignments)
         self.preloads = Preloads(self.view, log_, fail)
         self.generation = -1
@@ -174,7 +177,7 @@ class PartitionManager:
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._delivered: defaultdict[int, Counter[str]] = defaultdict(Counter)
         self._recoveries = asyncio.Semaphore(RECOVERIES_MAX)
-        self._membership = Membership()
+        self._membership = GroupMembership()
 
     @property
     def assigned(self) -> frozenset[int]:
@@ -280,7 +283,7 @@ class PartitionManager:
             return
         gone, kept = self.assigned.difference(numbers), self.assigned.intersection(numbers)
         new = set(numbers) - kept
-        self._membership = Membership(confirm)
+        self._membership = GroupMembership(confirm)
         log.info("partitions.assigned", kept=sorted(kept), gone=sorted(gone), new=sorted(new))
         self.expect_gaps(kept)
         self._revoke(gone)

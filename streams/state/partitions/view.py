@@ -33,7 +33,14 @@ class StateView:
         record_watchers: Called with the origin of each new record, and the record.
     """
 
-    def __init__(self, store: StateStore, log_: Log, merges: Merges, opened: Opened | None) -> None:
+    def __init__(
+        self,
+        store: StateStore,
+        log_: Log,
+        merges: Merges,
+        opened: Opened | None,
+        neighbour_vectors: Callable[[int], list[Vector]],
+    ) -> None:
         self.store = store
         self.readable: Mapping[int, PartitionState] = store.partitions
         self.preloaded: WeakValueDictionary[int, SnapshotLoad] = WeakValueDictionary()
@@ -41,7 +48,7 @@ class StateView:
         self.merges = merges
         self.opened = opened
         self.regions = self.members = self.possible_origins = frozenset({store.region})
-        self.neighbour_vectors: Callable[[int], list[Vector]] = lambda _partition: []
+        self.neighbour_vectors = neighbour_vectors
         self.progress = Progress()
         self.staleness = Staleness(log_)
         self.watchers: set[Callable[[list[Entity]], None]] = set()

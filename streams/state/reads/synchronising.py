@@ -14,10 +14,10 @@ from schemas.partitioning import key_space_of
 from schemas.tokens import join_positions
 from streams import topics
 from streams.federation.peers import Peers
+from streams.federation.standings import PRESENT
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.entity_records import entity_record
 from streams.state.crdt.locations import unpack_location
-from streams.state.gossip.origins import PRESENT
 from streams.state.gossip.remote import RemoteState, covers
 from streams.state.gossip.routes import OriginPartition
 from streams.state.partitions.view import StateView
@@ -43,6 +43,7 @@ class EntitySync:
         status: Callable[[], dict[str, Any]],
     ) -> None:
         self._remote = remote
+        self._membership = remote.exchange.membership
         self._view = view
         self._store = view.store
         self._log = log_
@@ -52,14 +53,16 @@ class EntitySync:
 
     def _regions(self, named: list[str]) -> list[str]:
         """Return the named regions, or else all; raises `InvalidChangeError` for an unknown one."""
-        exchange = self._remote.exchange
-        present = [region for region, standing in exchange.standings.items() if standing in PRESENT]
+        membership = self._membership
+        present = [
+            region for region, standing in membership.standings.items() if standing in PRESENT
+        ]
         linked = sorted({*self._peers.linked, *present})
         for region in named:
             if region not in linked:
                 remedy = f"linked regions are {', '.join(linked) or 'none'}"
                 raise InvalidChangeError("regions", region, remedy)
-        return named or [region for region in linked if region not in exchange.uncounted]
+        return named or [region for region in linked if region not in membership.uncounted]
 
     async def wait(self, name: str, named: list[str], wait_s: float) -> list[str]:
         """Wait for an entity of this node, and return the regions that have its newest write.
@@ -89,11 +92,11 @@ class EntitySync:
         if self._keeps_clear_text(entity):
             remedy = "encryption.clear_text keeps unencrypted values here: write them encrypted"
             return dict.fromkeys(regions, remedy)
-        exchange = self._remote.exchange
+        membership = self._membership
         key_space = key_space_of(entity.entity_id)
         is_ours = origin == self._view.region
-        rules = exchange.settings.residency if is_ours else exchange.residencies().get(origin)
-        has_path = exchange.directory.has_path
+        rules = membership.residency if is_ours else membership.residencies().get(origin)
+        has_path = membership.directory.has_path
         withheld = {}
         for region in regions:
             if region != origin and rules is not None and key_space in rules.kept_from(region):
@@ -104,7 +107,7 @@ class EntitySync:
 
     def _keeps_clear_text(self, entity: Entity) -> bool:
         """Tell whether an entity has a value that was written here, and may not leave."""
-        rules = self._remote.exchange.settings.residency
+        rules = self._membership.residency
         if key_space_of(entity.entity_id) not in rules.clear_text:
             return False
         writes = clear_writes(entity_record(entity, {}))
@@ -142,7 +145,7 @@ class EntitySync:
     ) -> str:
         """Return why a region is not known to reach some offsets in time; empty if it does."""
         cause = _NOT_APPLIED
-        if not self._remote.exchange.has_link(OriginPartition(region, partition)):
+        if not self._remote.exchange.router.has_link(OriginPartition(region, partition)):
             # No heartbeat tells of such a region, so it is asked once, however short the wait.
             cause = await self._lacks(region, partition, wanted, waits=False)
         pause_s = _FIRST_PAUSE_S
@@ -178,6 +181,6 @@ class EntitySync:
             if link["peer"] == region
         ]
         causes = links or [f"{region}, {cause}"]
-        if region in self._remote.exchange.unanswered:
+        if region in self._membership.unanswered:
             causes.append(f"{region} has never answered: check its address")
         return "; ".join(causes)

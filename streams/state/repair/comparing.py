@@ -93,8 +93,8 @@ class Comparing:
         self,
         store: StateStore,
         on_repaired: Callable[[Entity], None],
-        is_forked: Callable[[int], bool] = lambda _: False,
-        unrefilled: Callable[[int], Collection[str]] = lambda _: (),
+        is_forked: Callable[[int], bool],
+        unrefilled: Callable[[int], Collection[str]],
     ) -> None:
         self._store = store
         self._on_repaired = on_repaired

@@ -4,6 +4,8 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from schemas.registry import Record
+from streams.federation.io.membership import Membership
+from streams.federation.standings import Standing
 from streams.state.crdt.coverage import Vector
 from streams.state.crdt.entity import FINGERPRINT_MASK
 from streams.state.crdt.store import Digest, StateStore
@@ -20,20 +22,56 @@ class Contradiction(NamedTuple):
     theirs: int
 
 
+class PeerDigests:
+    """What each peer last said that it holds.
+
+    Attributes:
+        by_region: What a region's nodes say, put together; changed in place.
+    """
+
+    def __init__(self) -> None:
+        self.by_region: dict[str, Digest] = {}
+
+    def note(self, peer: str, digest: Digest) -> None:
+        """Take the digest of one of a peer's nodes."""
+        known = self.by_region.get(peer, Digest({}))
+        self.by_region[peer] = Digest({**known.partitions, **digest.partitions})
+
+    def neighbour_vectors(self, membership: Membership, partition: int) -> list[Vector]:
+        """Return each peer's version vector of a partition.
+
+        A peer that replicates its state gets all such regions' logs, so a missing offset is 0.
+        """
+        origins = {membership.region, *membership.with_standing(Standing.ACTIVE, Standing.LEFT)}
+        vectors: list[Vector] = []
+        for peer in membership.peers.members:
+            expected = dict.fromkeys(origins if peer in origins else (), 0)
+            digest = self.by_region.get(peer, Digest({})).partitions.get(partition)
+            vectors.append(expected if digest is None else {**expected, **digest.vector})
+        return vectors
+
+
 class Gossip:
     """Compares what peers say they hold with what we hold.
 
-    Attributes:
-        peers: Last digest of each peer region; what its nodes say, put together.
-        contradictions: How often each peer contradicted us since the start.
+    Args:
+        store: What we hold.
+        heard: Keeps what they say.
         is_refilling: Tells whether a partition still lacks changes that its vector covers.
+
+    Attributes:
+        peers: Last digest of each peer region.
+        contradictions: How often each peer contradicted us since the start.
     """
 
-    def __init__(self, store: StateStore) -> None:
-        self._store = store
-        self.peers: dict[str, Digest] = {}
+    def __init__(
+        self, store: StateStore, heard: PeerDigests, is_refilling: Callable[[int], bool]
+    ) -> None:
+        self.peers = heard.by_region
         self.contradictions: dict[str, int] = {}
-        self.is_refilling: Callable[[int], bool] = lambda _partition: False
+        self._store = store
+        self._heard = heard
+        self._is_refilling = is_refilling
 
     def digest(self) -> Record:
         """Return what we hold, for a heartbeat."""
@@ -42,22 +80,16 @@ class Gossip:
     def hear(self, peer: str, record: Record) -> list[Contradiction]:
         """Take the digest of a peer's node; return what an operator must know at once."""
         theirs = Digest.from_record(record)
-        known = self.peers.get(peer, Digest({}))
-        self.peers[peer] = Digest({**known.partitions, **theirs.partitions})
+        self._heard.note(peer, theirs)
         ours = self._whole()
         found = [
             Contradiction(peer, p, ours.partitions[p].fingerprint, theirs.partitions[p].fingerprint)
             for p in ours.contradictions(theirs)
-            if theirs.partitions[p].fingerprint != REFILLING and not self.is_refilling(p)
+            if theirs.partitions[p].fingerprint != REFILLING and not self._is_refilling(p)
         ]
         if found:
             self.contradictions[peer] = self.contradictions.get(peer, 0) + len(found)
         return found
-
-    def vector_of(self, peer: str, partition: int) -> Vector:
-        """Return what a peer last said that it has applied of a partition; nothing if unknown."""
-        digest = self.peers.get(peer, Digest({})).partitions.get(partition)
-        return {} if digest is None else digest.vector
 
     def _whole(self) -> Digest:
         """Return what can be compared: not where buckets are ahead of the vector."""

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from schemas.clocks import pack_stamp
 from schemas.partitioning import key_space_of
 from schemas.registry import Record
+from streams.federation.gaps import Gaps
 from streams.state.crdt.bases import Bases
 from streams.state.crdt.coverage import Vector
 from streams.state.crdt.entity import Entity
@@ -26,7 +27,7 @@ from streams.state.crdt.rules1 import AddWinsSet, Counter
 from streams.state.crdt.rules2_types import Lifetime, Members, Sum
 from streams.state.repair.filtering import filtered
 from streams.state.repair.parcels import Label, Selection
-from streams.state.repair.rulebook import Gaps, Rulebook
+from streams.state.repair.rulebook import Rulebook
 
 
 class Gap(NamedTuple):

@@ -9,6 +9,7 @@ from typing import Final
 
 import structlog
 
+from streams.federation.gaps import Gaps
 from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.repair.parcels import Order
@@ -21,7 +22,7 @@ from streams.state.repair.refill import (
     may_help,
     selection,
 )
-from streams.state.repair.rulebook import Gaps, Rulebook
+from streams.state.repair.rulebook import Rulebook
 from streams.state.repair.transfer import StateTransfers
 from streams.topics import REPLICA, STATE
 

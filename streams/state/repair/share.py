@@ -13,6 +13,7 @@ from connectors.ciphertext.clear_text import is_clear_change
 from schemas.partitioning import key_space_of
 from schemas.registry import Record
 from schemas.state_records import changes_of
+from streams.federation.gaps import Gaps
 from streams.state.crdt.coverage import Coverage, Vector, only
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.entity_records import entity_record
@@ -20,7 +21,7 @@ from streams.state.crdt.field_types import CausalField
 from streams.state.crdt.merging import Excerpt, Proof
 from streams.state.repair.filtering import clear_writes, filtered
 from streams.state.repair.parcels import Label, Selection
-from streams.state.repair.rulebook import Gaps, Rulebook, Terms
+from streams.state.repair.rulebook import Rulebook, Terms
 
 
 class Origins(NamedTuple):

@@ -17,12 +17,13 @@ from typing import Final, NamedTuple, Protocol
 import structlog
 
 from schemas.errors import LinkError, MalformedMessageError
+from streams.federation.gaps import Gaps
 from streams.state.partitions.manager import PartitionManager
 from streams.state.repair.parcels import Order, Selection
 from streams.state.repair.planning import StateOffer, awaited_peers, plan
 from streams.state.repair.private import PrivateWrites
 from streams.state.repair.progress import Blocked, Cause, Progress, ProgressRow
-from streams.state.repair.rulebook import Gaps, Rulebook
+from streams.state.repair.rulebook import Rulebook
 
 log = structlog.get_logger(__name__)
 

@@ -19,7 +19,8 @@ from connectors.timing import shielded
 from schemas.errors import LinkClosedError
 from schemas.registry import Record
 from schemas.safe_text import HIDDEN
-from streams.security.io.lease import Confirm, Lease
+from streams.federation.io.membership import Membership
+from streams.security.io.lease import Confirm
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.store import StateStore
 from streams.state.partitions.view import StateView
@@ -125,22 +126,28 @@ class Verifier:
 
     Args:
         view: What it holds.
+        membership: Says whether other regions get our state at all, and has the lease.
         interval_s: Time between comparisons with a peer.
+        must_not_compare: Given a peer and a partition, tells whether a repair could do harm.
+        unrefilled: See `Comparing`.
 
     Attributes:
         repaired: Entities that were repaired here since the start.
-        has_other_history: Given a peer and a partition, tells whether they must not be compared.
-        unrefilled: See `Comparing`.
-        is_shared: Tells whether other regions get our state: without, nothing can be compared.
-        lease: Keeps the region's restrictions recent enough to send by.
     """
 
-    def __init__(self, view: StateView, interval_s: float) -> None:
+    def __init__(
+        self,
+        view: StateView,
+        membership: Membership,
+        interval_s: float,
+        must_not_compare: Callable[[str, int], bool],
+        unrefilled: Callable[[int], Collection[str]],
+    ) -> None:
         self.repaired = 0
-        self.has_other_history: Callable[[str, int], bool] = lambda _peer, _partition: False
-        self.unrefilled: Callable[[int], Collection[str]] = lambda _partition: ()
-        self.is_shared: Callable[[], bool] = lambda: True
-        self.lease = Lease()
+        self._membership = membership
+        self._lease = membership.lease
+        self._must_not_compare = must_not_compare
+        self._unrefilled = unrefilled
         self._view = view
         self._interval_s = interval_s
         self._asking: set[Asking] = set()
@@ -152,7 +159,7 @@ class Verifier:
         begun: Callable[[Asking], None],
     ) -> None:
         """Compare within a session that takes a log in; `begun` is told who takes the answers."""
-        asking = Asking(self._comparing(session.peer_region), session, flush, self.lease.guard())
+        asking = Asking(self._comparing(session.peer_region), session, flush, self._lease.guard())
         begun(asking)
         self._asking.add(asking)
         try:
@@ -164,7 +171,7 @@ class Verifier:
         self, peer: str, requests: "asyncio.Queue[Record]", answer: Callable[[Record], None]
     ) -> None:
         """Answer what a peer asks within a session that ships our log."""
-        comparing, confirm = self._comparing(peer), self.lease.guard()
+        comparing, confirm = self._comparing(peer), self._lease.guard()
         while True:
             reply = await _run(comparing.answer(await requests.get()), None)
             await confirm()
@@ -193,9 +200,10 @@ class Verifier:
         return self._view.region < peer
 
     def _comparing(self, peer: str) -> Comparing:
-        store = self._view.store if self.is_shared() else StateStore(self._view.region, 0, {})
-        is_forked = partial(self.has_other_history, peer)
-        return Comparing(store, self._on_repaired, is_forked, self.unrefilled)
+        is_shared = self._membership.is_replicated
+        store = self._view.store if is_shared else StateStore(self._view.region, 0, {})
+        is_forked = partial(self._must_not_compare, peer)
+        return Comparing(store, self._on_repaired, is_forked, self._unrefilled)
 
     def _on_repaired(self, entity: Entity) -> None:
         self.repaired += 1

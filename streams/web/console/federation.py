@@ -87,7 +87,7 @@ class Federation:
 
         A region is not asked for an entity that it must not have.
         """
-        may_mention = self.forwarder.residency.may_mention
+        may_mention = self.forwarder.gate.may_mention
         ids = _named_ids(path)
         asked = [name for name in self.regions if all(may_mention(name, id_) for id_ in ids)]
         found = await asyncio.gather(

@@ -7,7 +7,6 @@ as one of Faust's, gets the defaults of `Operation`.
 The permission is confirmed again before each write of a stream, and after a read that has waited.
 """
 
-import asyncio
 import contextlib
 import time
 from collections import defaultdict
@@ -22,8 +21,7 @@ from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 from pydantic import BaseModel
 
-from schemas.errors import DwcpError, InvalidChangeError, LogUnavailableError
-from streams.security.io.lease import LEASE_S, Lease
+from schemas.errors import DwcpError, InvalidChangeError
 from streams.web.api.operation import (
     READING,
     STREAMED,
@@ -45,7 +43,6 @@ from streams.web.server.call import REGION, Call
 from streams.web.server.demands import DemandCheck
 from streams.web.server.forwarding import Forwarder, Neighbours
 from streams.web.server.lines import announce_progress, cut_lines
-from streams.web.server.residency import check_residency
 from streams.web.server.site import BoundedSite
 from streams.web.server.statuses import CLIENT_CLOSED, error_response, http_error_response
 from streams.web.server.traffic import OperationCounts, operation_metrics
@@ -71,7 +68,6 @@ class Dispatcher(Collector):
     Attributes:
         preludes: What an operation's requests await before their handler runs.
         counts: By the name of the operation.
-        lease: Keeps the restrictions recent enough to answer other regions by.
     """
 
     def __init__(self, app: web.Application) -> None:
@@ -82,7 +78,6 @@ class Dispatcher(Collector):
         self.forwarder = Forwarder(Neighbours())
         self.preludes: dict[AnyOperation, Callable[[], Awaitable[None]]] = {}
         self.counts: defaultdict[str, OperationCounts] = defaultdict(OperationCounts)
-        self.lease = Lease()
         self._router = app.router
         self._refusals: dict[str, DwcpError] = {}  # by the start of a path
         self._bodies = BodyReader()
@@ -169,12 +164,8 @@ class Dispatcher(Collector):
     async def _check_residency(self, call: Call) -> None:
         if REGION not in call.request.headers or call.operation.shows is Shown.NOTHING:
             return
-        try:
-            async with asyncio.timeout(LEASE_S):
-                await self.lease.renew()
-        except TimeoutError:
-            raise LogUnavailableError("this node cannot read its region's restrictions") from None
-        check_residency(call, self.forwarder.residency)
+        await self.forwarder.gate.confirm()
+        self.forwarder.gate.check(call)
 
     async def _answer(self, route: _Route, call: Call, handler: Handler) -> web.StreamResponse:
         operation, request = call.operation, call.request

@@ -26,7 +26,6 @@ from schemas.errors import NodeError, NotYetError, OutcomeUnknownError, Partitio
 from schemas.safe_text import without_paths
 from streams.ownership.assignment import MIRROR, STATE, Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
-from streams.security.residency import Residency
 from streams.web.api.operation import (
     Answerer,
     AnyOperation,
@@ -34,6 +33,7 @@ from streams.web.api.operation import (
 from streams.web.server.call import FORWARDED, REGION, Call, spell_query
 from streams.web.server.holding import Holding
 from streams.web.server.lines import begin_lines, end_marker, error_line
+from streams.web.server.residency import AnswerGate, ClosedGate
 from streams.web.server.wanted import Addressee, WantedAnswers
 
 log = structlog.get_logger(__name__)
@@ -74,7 +74,7 @@ class Neighbours:
         write_token: As `token`, to write.
         regions: HTTP address of each other region.
         region: Our own.
-        residency: What the others must not have.
+        gate: Decides what the others may be told.
         nodes: The region's nodes by role, also those without a partition.
         url: Where they reach us; empty if that is not known.
     """
@@ -87,7 +87,7 @@ class Neighbours:
     write_token: Callable[[], str | None] = lambda: None
     regions: Mapping[str, str] = field(default_factory=dict)
     region: str = ""
-    residency: Residency = field(default_factory=Residency)
+    gate: AnswerGate = field(default_factory=ClosedGate)
     nodes: Callable[[], Mapping[str, Sequence[Owner]]] = dict
     url: str = ""
 
@@ -111,7 +111,7 @@ class Forwarder:
     def __init__(self, neighbours: Neighbours) -> None:
         self._neighbours = neighbours
         self.moves = neighbours.moves
-        self.residency = neighbours.residency
+        self.gate = neighbours.gate
         self.owners = neighbours.owners
         self.check_owners: Callable[[], Awaitable[None]] | None = None
         self.holding = Holding()

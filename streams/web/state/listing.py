@@ -79,8 +79,7 @@ class Listing:
         holders = self._reader.holders(self._call, self._view.readable)
         has_begun = self._call.is_forwarded and not self._is_check  # at the node that asks us
         # Under rules of residency, another region's list might lack entities.
-        rules = self._forwarder.residency
-        may_forward = not (has_begun or rules.key_spaces or rules.clear_text)
+        may_forward = not (has_begun or self._forwarder.gate.withholds_entities)
         ahead = await self._reader.meet(self._call, holders, may_forward=may_forward)
         return [*map(self._reader.freshness.state, holders.here)], holders.elsewhere, ahead
 

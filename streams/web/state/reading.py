@@ -18,7 +18,6 @@ from streams.state.repair.private import writers
 from streams.web.api.state import EntityHeaders, EntityQuery, FilterQuery, FreshQuery
 from streams.web.server.call import REGION, Call
 from streams.web.server.forwarding import PARTITIONS, Forwarder
-from streams.web.server.residency import check_residency
 from streams.web.server.statuses import AnsweredError
 
 CHECK_PREFIX: Final = "\0"
@@ -90,7 +89,7 @@ class RegionReader:
         if partition not in self.view.readable:
             return await self.forwarder.fetch(call, partition)
         if ahead := await self.freshness.meet([partition], demands, may_forward=True):
-            if self.forwarder.residency.may_mention(ahead, entity_id):
+            if self.forwarder.gate.may_mention(ahead, entity_id):
                 return await self.forwarder.fetch_from(ahead, call)
             await self.freshness.meet([partition], demands)
         state = self.freshness.state(partition)
@@ -103,7 +102,7 @@ class RegionReader:
             stored = state.entities.get(entity_id)
             # Earlier versions may be anybody's.
             regions = state.origins() if count or stored is None else set(writers(stored))
-            check_residency(call, self.forwarder.residency, regions)
+            self.forwarder.gate.check(call, regions)
         return web.json_response(entity, headers={"ETag": entity["etag"]})
 
     async def _meet_at(

@@ -20,7 +20,7 @@ UNGATED: Final = {
     Mutant(
         "gate: the own log, not replicated",
         "streams.state.gossip.sending.sender:StateSender.on_event",
-        "if self._settings.is_replicated",
+        "if self._membership.is_replicated",
         "if True",
     ): (
         "simulation/test_region_restrictions.py",
@@ -71,14 +71,14 @@ UNGATED: Final = {
     Mutant(
         "gate: a heartbeat",
         "streams.state.gossip.exchange:Exchange.digest",
-        "if self.settings.is_replicated:",
-        "if True:",
+        "if not self.membership.is_replicated:",
+        "if False:",
     ): (_STATE, "test_a_heartbeat_says_nothing_of_state_that_is_not_replicated"),
     Mutant(
         "gate: a link's cache",
         "streams.state.gossip.sending.sweeper:CacheSweeper._withheld_key_spaces",
-        "residency.held_refusal(",
-        "False and residency.held_refusal(",
+        "membership.held_refusal(",
+        "False and membership.held_refusal(",
     ): (
         "simulation/test_kept_deltas.py",
         "test_a_forwarder_resumes_nothing_that_the_origin_now_withholds",
@@ -115,20 +115,20 @@ UNGATED: Final = {
     ),
     Mutant(
         "gate: an answer over HTTP",
-        "streams.web.server.residency:check_residency",
+        "streams.web.server.residency:ResidencyGate.check",
         "_contents(call)",
         "()",
     ): (_WEB, "test_state_that_is_not_replicated_is_not_shown_to_another_region"),
     Mutant(
         "gate: an entity's writers over HTTP",
         "streams.web.state.reading:RegionReader._read",
-        "check_residency(call, self.forwarder.residency, regions)",
+        "self.forwarder.gate.check(call, regions)",
         "pass",
     ): (_WEB, "test_what_a_region_wrote_before_it_kept_its_state_is_not_shown_by_its_peer"),
     Mutant(
         "gate: an id in a forwarded read",
         "streams.web.state.reading:RegionReader._read",
-        "self.forwarder.residency.may_mention(ahead, entity_id)",
+        "self.forwarder.gate.may_mention(ahead, entity_id)",
         "True",
     ): (_WEB, "test_a_region_is_not_asked_for_an_entity_that_it_must_not_have"),
     Mutant(
@@ -283,8 +283,8 @@ UNGATED: Final = {
     ): (_TOPICS, "test_a_query_about_the_topic_is_refused[internal_ends]"),
     Mutant(
         "gate: a copy over HTTP",
-        "streams.security.residency:Residency.held_refusal",
-        "self.copy_refusal(content.name, target)",
+        "streams.web.server.residency:ResidencyGate.refusal",
+        "self._copy_refusal(content.name, region)",
         '""',
     ): (_COPIES, "test_a_promoted_copy_keeps_its_rule_but_may_go_home"),
     Mutant(

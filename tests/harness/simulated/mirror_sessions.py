@@ -18,6 +18,7 @@ from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.messages import SourceNode
 from streams.mirror.source.session import MirrorSource
 from streams.mirror.target.upstream import Upstream
+from tests.harness.memberships import membership_of
 from tests.harness.simulated.mirror_clusters import SLOTS, EastAndWest
 from tests.harness.waiting import pause_s
 from transport.amst.traffic import Traffic
@@ -118,13 +119,14 @@ class _SlowWriter(MemoryWriter):
 class Sessions(EastAndWest):
     """Mirrors and sessions run until a test stops them."""
 
-    def node(self, region, rules=(), homes=(), log=MemoryLog, **settings):
+    def node(self, region, rules=(), homes=(), log=MemoryLog, residency=None, **settings):
         """Make a node that serves its links, but runs none of its own loops yet."""
         config = MirrorConfig.model_validate(self.configs[region])
         peers = tuple(sorted(self.kafka.keys() - {region}))
         return Mirror(
             replace(config.settings(region, peers, SLOTS), **settings),
             log(self.kafka[region]),
+            membership_of(region, residency),
             [*config.rules(region), *rules],
             [*config.homes(), *homes],
         )

@@ -97,7 +97,7 @@ class Node(StateNode):
             any(waiting for peer, waiting in self.bulk.waiting.items() if peer not in gone)
             or self.exchange.transfers.to_json()
             or any(one.positions[topics.REPLICA] < ends[p] for p, one in owned.items())
-            or any(map(self.module("links")._listener.has_session, gone))
+            or any(map(self.module("links").ends.listener.has_session, gone))
         )
 
     def begin_snapshot(self):
@@ -111,7 +111,7 @@ class Node(StateNode):
             partial(world.judge, world.checker.on_state_taken, self.region)
         )
         manager.apply = partial(self._apply_slowly, manager.apply)
-        state.on_moved = partial(self._on_moved, state.on_moved)
+        state.followers.insert(-1, self._on_moved)  # before the links are told
         try:
             while await self._snapshot_due.wait():
                 with contextlib.suppress(LogError):  # as `take_snapshots`: the next one tries again
@@ -145,10 +145,9 @@ class Node(StateNode):
                 lost_count = offset if self.loses_all_commits else self.dice.randint(0, 10)
                 offsets[tp] = max(0, offset - lost_count)
 
-    def _on_moved(self, tell_links):
+    def _on_moved(self):
         if self.is_up:
             self.world.judge(self.world.checker.on_restored, self.region)
-        tell_links()
 
     def _on_appended(self, topic, partition):
         if topic == topics.REPLICA:
@@ -207,7 +206,7 @@ def strained_links(profile):
 
     with (
         patch.multiple(
-            "dwcp.node.modules.links",
+            "dwcp.node.link_ends",
             session_settings=lambda *_: profile.settings,
             stream_settings=impatient_streams,
         ),

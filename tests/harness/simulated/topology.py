@@ -19,7 +19,7 @@ from faust.tables.manager import TableManager
 
 from connectors.log import NewRecord
 from connectors.memory import MemoryLog
-from dwcp.node.modules.links import LinksModule
+from dwcp.node.link_identity import LinkIdentity
 from dwcp.node.region_node import RegionNode
 from schemas.partitioning import partition_of
 from streams import topics
@@ -51,7 +51,7 @@ class StateNode(Node):
 
     @property
     def digests(self):
-        return self.module("links")._gossip
+        return self.module("links").exchange.digests
 
     @property
     def remote(self):
@@ -194,7 +194,7 @@ def quick_starts():
 def _earlier_releases():
     """Put `StateNode.lacking` into effect."""
 
-    def reduced_identity(module, identify=LinksModule._identity):
+    def reduced_identity(module, identify=LinkIdentity.current):
         identity = identify(module)
         if (node := OWNER.get()) is None:  # a test reads the status
             return identity
@@ -205,7 +205,7 @@ def _earlier_releases():
         return member._replace(capabilities=member.capabilities - OWNER.get().lacking)
 
     with (
-        patch.object(LinksModule, "_identity", reduced_identity),
+        patch.object(LinkIdentity, "current", reduced_identity),
         patch.object(RegionNode, "_member", reduced_member),
     ):
         yield

@@ -22,7 +22,9 @@ async def recover(region, log):
     """Return the store and the pauses of a node that has recovered partition 0."""
     if (Path(streams.__file__).parent / "state" / "partitions").is_dir():
         module = importlib.import_module("streams.state.partitions.manager")
-        manager = module.PartitionManager(module.StateSettings(region, 1), log, None, None)
+        has_vectors = "neighbour_vectors" in module.StateSettings.__dataclass_fields__
+        settings = module.StateSettings(region, 1, *([lambda _: []] if has_vectors else []))
+        manager = module.PartitionManager(settings, log, None, None)
         await manager.recover(0)
         return manager.view.store, manager.pauses
     replica = importlib.import_module("streams.state.io.replica").Replica(region, 1, log)

@@ -20,6 +20,7 @@ from tests.harness.links import (
     has_all,
     shipping,
 )
+from tests.harness.memberships import membership_of
 from tests.harness.memory_region import (
     cancel,
 )
@@ -30,7 +31,7 @@ WAIT_S = 20
 
 def mirror_of(target: Region) -> Mirror:
     settings = MirrorSettings(target.name, ("ams",), PARTITION_COUNT)
-    return Mirror(settings, target.log, [Rule("ams", "orders")])
+    return Mirror(settings, target.log, membership_of(target.name), [Rule("ams", "orders")])
 
 
 async def test_it_takes_over_from_a_link_and_hands_back() -> None:
@@ -42,7 +43,9 @@ async def test_it_takes_over_from_a_link_and_hands_back() -> None:
     async with iad.listening():
         one, mirror = fallback(iad, ams), mirror_of(iad)
         tasks = [asyncio.ensure_future(one.run()), asyncio.ensure_future(mirror.run())]
-        copying = copy_from_kafka(mirror, "ams", ams.log, 1, lambda: not iad.exchange.linked)
+        copying = copy_from_kafka(
+            mirror, "ams", ams.log, 1, lambda: not iad.exchange.membership.callers
+        )
         tasks.append(asyncio.ensure_future(copying))
         await until(has_all(iad, ams), WAIT_S, "all records without a link")
         await until(lambda: "ams.orders" in iad.cluster.topics(), WAIT_S, "the copied topic")

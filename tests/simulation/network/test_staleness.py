@@ -152,7 +152,7 @@ async def test_sync_waits_for_a_write_that_followed_a_stamp_from_the_future(writ
         world["eu-west"].peers.append(world.add_region("ap-south").name)
         await world.start("eu-west")
         node = world["eu-west"].node
-        gossip = node.module("links")._gossip  # the test speaks for `ap-south`
+        gossip = node.module("links").exchange.digests  # the test speaks for `ap-south`
         await node.write(put("e", {}))
         gossip.hear("ap-south", gossip.digest())
         broker.ahead_ms = 0

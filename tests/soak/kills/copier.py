@@ -14,6 +14,7 @@ from streams import topics
 from streams.mirror.mirror import Mirror
 from streams.mirror.rules.rule import Rule
 from streams.mirror.settings import MirrorSettings
+from tests.harness.memberships import membership_of
 from tests.harness.simulated.mirror_sessions import session
 from tests.harness.waiting import pause_s
 from tests.soak.kills.strangers import PATTERN
@@ -26,8 +27,13 @@ async def copy(bootstrap: str) -> None:
     """Copy until killed; after an error begin again, as a link does."""
     log = KafkaLog({"bootstrap_servers": bootstrap})
     specs = topics.topic_specs(topics.TopicSettings(SLOTS, replication_factor=3))
-    east = Mirror(MirrorSettings("east", ("west",), SLOTS), log)
-    west = Mirror(MirrorSettings("west", ("east",), SLOTS), log, [Rule("east", PATTERN)])
+    east = Mirror(MirrorSettings("east", ("west",), SLOTS), log, membership_of("east"))
+    west = Mirror(
+        MirrorSettings("west", ("east",), SLOTS),
+        log,
+        membership_of("west"),
+        [Rule("east", PATTERN)],
+    )
     west.replication_factor = 3
     while True:
         try:

@@ -11,6 +11,7 @@ from dwcp.cli import main
 from schemas.registry import decode_event
 from streams import topics
 from streams.links.io.baselines import Baselines
+from streams.security.io.lease import Lease
 from streams.security.residency import Residency
 from tests.harness.baselines import LIMITS, BaselineRegion
 from tests.harness.links import WAIT_S
@@ -79,7 +80,9 @@ async def test_a_restart_knows_what_stands_in_the_topic() -> None:
     await ams.change_all(2)
     await ams.baselines.make()
     held = ams.baselines.to_json()["held"]
-    again = Baselines("ams", "ams-1", ams.log, [], LIMITS, Residency(), dict)
+    again = Baselines(
+        "ams", "ams-1", ams.log, [], LIMITS, Residency(), Lease.within_process(), dict
+    )
 
     ams.load(again)
 
@@ -90,7 +93,9 @@ async def test_a_restart_knows_what_stands_in_the_topic() -> None:
 async def test_garbage_in_the_topic_is_named_and_skipped() -> None:
     ams = await BaselineRegion("ams").start()
     await ams.log.append(topics.BASELINES, 0, [NewRecord(b"x" * 8, b"rubbish")])
-    again = Baselines("ams", "ams-1", ams.log, [], LIMITS, Residency(), dict)
+    again = Baselines(
+        "ams", "ams-1", ams.log, [], LIMITS, Residency(), Lease.within_process(), dict
+    )
     ams.load(again)
 
     assert again.to_json()["held"] == []

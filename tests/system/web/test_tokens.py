@@ -25,6 +25,7 @@ from streams.web.api.node import LOG_IN
 from streams.web.leader_calls import LeaderCalls
 from streams.web.server.dispatcher import bind, dispatcher_of
 from streams.web.server.forwarding import Forwarder, Neighbours
+from streams.web.server.residency import ClosedGate
 
 READ, WRITE = "r" * 32, "w" * 32
 PAIR = {"DWCP_READ_TOKEN": READ, "DWCP_WRITE_TOKEN": WRITE}
@@ -185,7 +186,9 @@ async def test_a_setting_lets_the_write_token_read_but_not_the_read_token_write(
 async def test_a_node_forwards_with_the_token_that_each_request_needs(settings):
     config = configured(**settings)
     forwarder = Forwarder(
-        neighbours_of(config, web_credentials(config.web), dict, RebalanceSignal())
+        neighbours_of(
+            config, web_credentials(config.web), dict, RebalanceSignal(), dict, ClosedGate()
+        )
     )
     async with serving(**settings) as node, contextlib.aclosing(_closing(forwarder)):
         for method in ("GET", "POST"):

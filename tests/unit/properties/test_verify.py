@@ -38,7 +38,7 @@ class Region:
         self.name = name
         self.state = PartitionState(0, 1)
         self.store = StateStore(name, 1, {0: self.state})
-        self.comparing = Comparing(self.store, lambda _: None)
+        self.comparing = Comparing(self.store, lambda _: None, lambda _: False, lambda _: ())
         self._logs = logs
 
     def deliver(self, dice: Random) -> bool:

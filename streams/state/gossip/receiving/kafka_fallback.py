@@ -20,8 +20,8 @@ from connectors.retries import Retries
 from connectors.timing import shielded
 from schemas.errors import DwcpError, WriterFencedError
 from streams import topics
+from streams.federation.io.directory_store import read_published
 from streams.links.status import FallbackStatus
-from streams.state.gossip.directory_store import read_published
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.forks import SharedRecords
 from streams.state.gossip.receiving.peer_reviews import PeerReviews
@@ -35,7 +35,7 @@ LOOK_S: Final = 5.0  # whether the peer allows a reading that it has not allowed
 
 
 class KafkaFallback:
-    """A peer's Kafka as an `Upstream`, for partitions that have had no link for `after_s`."""
+    """A peer's Kafka as a `LogSource`, for partitions that have had no link for `after_s`."""
 
     def __init__(self, exchange: Exchange, after_s: float, peer: str, log_: Log) -> None:
         self.peer = peer
@@ -51,19 +51,19 @@ class KafkaFallback:
         self._refreshed = asyncio.Event()
 
     def offers(self) -> Iterator[tuple[OriginPartition, Offer]]:
-        """See `Upstream`."""
+        """See `LogSource`."""
         for partition in self._reading:
             offer = Offer(Kind.KAFKA, self.peer, path=(self.peer,))
             yield OriginPartition(self.peer, partition), offer
 
     def follow_routes(self) -> None:
-        """See `Upstream`."""
+        """See `LogSource`."""
         self._refreshed.set()
 
     async def run(self) -> None:
         """Read each partition whose link has been away for long enough; until cancelled."""
         readers: dict[int, asyncio.Task[None]] = {}
-        self._exchange.upstreams.append(self)
+        self._exchange.router.sources.append(self)
         try:
             async with asyncio.TaskGroup() as tasks:
                 while await self._refreshed.wait():
@@ -74,15 +74,15 @@ class KafkaFallback:
                     for partition in due - readers.keys():
                         readers[partition] = tasks.create_task(self._keep_reading(partition))
         finally:
-            self._exchange.upstreams.remove(self)
+            self._exchange.router.sources.remove(self)
 
     def _due_partitions(self) -> set[int]:
         now_s, exchange = time.monotonic(), self._exchange
         self._unlinked_since_s = {
             partition: self._unlinked_since_s.get(partition, now_s)
             for partition in self._partitions.active
-            if self.peer in exchange.peers.linked
-            and not exchange.has_link(OriginPartition(self.peer, partition))
+            if self.peer in exchange.membership.peers.linked
+            and not exchange.router.has_link(OriginPartition(self.peer, partition))
         }
         return {
             p for p, since_s in self._unlinked_since_s.items() if now_s - since_s >= self._after_s
@@ -109,7 +109,7 @@ class KafkaFallback:
         if not await self._is_replicated():
             return
         ids = await self._log.topic_ids([topics.STATE])
-        await self._exchange.note_origin(self.peer, ids[topics.STATE])
+        await self._exchange.histories.note_origin(self.peer, ids[topics.STATE])
         offset = self._partitions.cursors(self.peer).get(partition)
         if offset is None:
             return
@@ -142,10 +142,10 @@ class KafkaFallback:
         end = (await self._log.end_offsets(topics.REGION))[0]
         if end != self._published_end:
             if update := await read_published(self.peer, self._log):
-                self._exchange.hear_entry(self.peer, update)
-                await self._exchange.store.save()
+                self._exchange.membership.hear_entry(self.peer, update)
+                await self._exchange.membership.store.save()
             self._published_end = end
-        entry = self._exchange.directory.entries.get(self.peer)
+        entry = self._exchange.membership.directory.entries.get(self.peer)
         return entry is None or entry.is_replicated
 
     async def _append(self, ranges: list[RecordRange]) -> None:

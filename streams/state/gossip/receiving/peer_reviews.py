@@ -34,7 +34,7 @@ class PeerReviews:
 
     def ask(self, held: RecordRange) -> Reviewed | None:
         """See `AskOwner`."""
-        entry = self._exchange.directory.entries.get(self._peer)
+        entry = self._exchange.membership.directory.entries.get(self._peer)
         if entry is None or not entry.notes_reviews:
             return Reviewed(held.to_offset, 0)
         partitions = self._exchange.partitions

@@ -32,6 +32,7 @@ class StateReceiver(Channel):
 
     def __init__(self, exchange: Exchange, port: InboundPort) -> None:
         self._exchange = exchange
+        self._membership = exchange.membership
         self._port = port
         self._is_open = False
         self._subscriber = Subscriber(exchange, port)
@@ -42,7 +43,7 @@ class StateReceiver(Channel):
         self._writer.on_forwarded = self._subscriber.on_forwarded
         self._writer.on_rewound = self._subscriber.on_rewound
         self._taker = StateTaker(exchange.transfers, port.peer, self._ask_parcel)
-        is_forked = partial(exchange.has_other_history, port.peer)
+        is_forked = partial(exchange.histories.has_other_history, port.peer)
         self._refiller = Refiller(
             exchange.leftovers.open_gaps, port.peer, port.partitions, self._ask_parcel, is_forked
         )
@@ -50,16 +51,16 @@ class StateReceiver(Channel):
 
     async def admit(self, log_id: str) -> None:
         """Refuse a peer whose log is not the one that our offsets refer to."""
-        await self._exchange.note_origin(self._port.peer, log_id)
-        self._exchange.note_answer(self._port.peer)
+        await self._exchange.histories.note_origin(self._port.peer, log_id)
+        self._membership.note_answer(self._port.peer)
 
     async def open(self) -> Mapping[int, int]:
         """Return the offsets from which we want the peer's log."""
         port = self._port
         self._is_open = True
-        self._exchange.linked.append(port.peer)
-        self._exchange.upstreams.append(self._subscriber)
-        self._exchange.tunnels.tables.append(self._tunnels)
+        self._membership.callers.append(port.peer)
+        self._exchange.router.sources.append(self._subscriber)
+        self._membership.tunnels.tables.append(self._tunnels)
         if port.partitions:
             self._exchange.state_peers.add(port.peer)
         if port.session.keeps_cache:
@@ -109,7 +110,7 @@ class StateReceiver(Channel):
     def on_event(self, event: Event) -> None:
         """See `Channel`."""
         if isinstance(event, HeartbeatReceived) and event.digest is not None:
-            self._exchange.on_digest(self._port.peer, event.digest)
+            self._exchange.hear_digest(self._port.peer, event.digest)
             self._subscriber.on_digest(Digest.from_record(event.digest))
 
     def digest(self) -> Record:
@@ -119,9 +120,9 @@ class StateReceiver(Channel):
     def close(self) -> None:
         """See `Channel`."""
         if self._is_open:
-            self._exchange.linked.remove(self._port.peer)
-            self._exchange.upstreams.remove(self._subscriber)
-            self._exchange.tunnels.tables.remove(self._tunnels)
+            self._membership.callers.remove(self._port.peer)
+            self._exchange.router.sources.remove(self._subscriber)
+            self._membership.tunnels.tables.remove(self._tunnels)
             self._exchange.wake()
         self._tunnels.close()
         self._taker.close()
@@ -135,7 +136,7 @@ class StateReceiver(Channel):
 
     def _introduce(self) -> None:
         """Send our directory entry: a new region needs it even if we do not dial that one yet."""
-        own = self._exchange.directory.updates.get(self._exchange.region)
+        own = self._membership.directory.updates.get(self._exchange.region)
         if own and self._port.partitions:
             self._port.send(FrameType.GOSSIP, {"entries": [own._asdict()]})
 

@@ -7,21 +7,22 @@ from collections.abc import Iterator
 from connectors.log import RecordRange
 from schemas.errors import MalformedMessageError, PeerRefusedError
 from schemas.registry import Record
+from streams.federation.directory import REGIONS_MAX, Update
+from streams.federation.gaps import Gaps
+from streams.federation.standings import Standing
 from streams.links.channel import InboundPort
 from streams.state.crdt.store import Digest
-from streams.state.gossip.directory import REGIONS_MAX, Update
-from streams.state.gossip.exchange import Advertisement, Exchange
+from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.gaps import missed_on
-from streams.state.gossip.origins import Standing
+from streams.state.gossip.router import Advertisement
 from streams.state.gossip.routes import Kind, Offer, OriginPartition
 from streams.state.gossip.subscription import has_withheld
-from streams.state.repair.rulebook import Gaps
 from transport.frame import FrameType
 from transport.messages import REFILLS
 
 
 class Subscriber:
-    """The `Upstream` of one inbound session.
+    """The `LogSource` of one inbound session.
 
     Forwarded ranges travel in the state flow, so they share its compression, credit and
     acknowledgements. They carry an alias in place of their partition: a number above all real
@@ -30,6 +31,7 @@ class Subscriber:
 
     def __init__(self, exchange: Exchange, port: InboundPort) -> None:
         self._exchange = exchange
+        self._membership = exchange.membership
         self._port = port
         self._offsets: dict[OriginPartition, int] = {}
         self._advertised: dict[OriginPartition, Advertisement] = {}
@@ -41,9 +43,9 @@ class Subscriber:
         self._rerouted = asyncio.Event()
 
     def offers(self) -> Iterator[tuple[OriginPartition, Offer]]:
-        """See `Upstream`."""
+        """See `LogSource`."""
         peer = self._port.peer
-        sends_state = self._exchange.standings.get(peer) is not Standing.NOT_REPLICATED
+        sends_state = self._membership.standings.get(peer) is not Standing.NOT_REPLICATED
         for partition in self._port.partitions:
             key = OriginPartition(peer, partition)
             offset = self._offsets.get(key, 0) if sends_state else 0
@@ -58,20 +60,20 @@ class Subscriber:
                 )
 
     def follow_routes(self) -> None:
-        """See `Upstream`."""
+        """See `LogSource`."""
         if self._wanted() != self._subscribed:
             self._rerouted.set()
 
     def _wanted(self) -> set[OriginPartition]:
         """Return what the routes want from this session."""
-        keys = self._exchange.routed_through(Kind.FORWARDED, self._port.peer)
+        keys = self._exchange.router.routed_through(Kind.FORWARDED, self._port.peer)
         return {key for key in keys if key.partition in self._port.partitions}
 
     def on_range(self, alias: int) -> OriginPartition:
         """Note that a range has arrived, and return whose it is."""
         peer = self._port.peer
         key = self._keys.get(alias, OriginPartition(peer, alias))
-        if route := self._exchange.routes.get(key):
+        if route := self._exchange.router.routes.get(key):
             route.note_delivery(
                 Kind.LINK if key.origin == peer else Kind.FORWARDED, peer, time.monotonic()
             )
@@ -80,7 +82,10 @@ class Subscriber:
     async def on_forwarded(self, origin: str, part: RecordRange) -> None:
         """Store what the gaps of a range may hide from us, before it is appended."""
         exchange, peer = self._exchange, self._port.peer
-        store, forwarder = exchange.store, exchange.directory.entries.get(peer)
+        store, forwarder = (
+            exchange.membership.store,
+            exchange.membership.directory.entries.get(peer),
+        )
         if not (exchange.view.store.resident or (forwarder and forwarder.gaps_until_ms)):
             return
         offset = exchange.partitions.cursors(origin).get(part.partition, 0)
@@ -92,7 +97,7 @@ class Subscriber:
         path = (*(advertised.path or (origin, peer)), exchange.region)
         publishes = REFILLS in self._port.session.capabilities
         forwarder_gaps = store.gaps.get(peer, Gaps()) if publishes else None
-        if names := missed_on(exchange.directory, path, min(times_ms), forwarder_gaps):
+        if names := missed_on(exchange.membership.directory, path, min(times_ms), forwarder_gaps):
             gaps = Gaps.missing(names, max(times_ms)).join(Gaps(key_spaces=tuple(names)))
             await store.save_with({origin: gaps})
 
@@ -114,7 +119,7 @@ class Subscriber:
         """Take entries, paths and refusals of a `GossipMessage`."""
         for entry in message["entries"]:
             update = Update(entry["region"], entry["stamp"], entry["entry"])
-            self._exchange.hear_entry(self._port.peer, update)
+            self._membership.hear_entry(self._port.peer, update)
             self._entry_count += 1
             self._heard_entries.set()
         for record in message["paths"]:
@@ -130,11 +135,13 @@ class Subscriber:
                 self._subscribed.discard(self._keys[refusal["alias"]])
                 self._refuse(self._keys[refusal["alias"]], refusal["reason"])
                 if refusal.get("is_forked"):
-                    self._exchange.note_fork(self._keys[refusal["alias"]], self._port.peer)
+                    self._exchange.histories.note_fork(
+                        self._keys[refusal["alias"]], self._port.peer
+                    )
 
     def _refuse(self, key: OriginPartition, reason: str) -> None:
         """Let a partition take another route."""
-        if route := self._exchange.routes.get(key):
+        if route := self._exchange.router.routes.get(key):
             route.note_refusal(Kind.FORWARDED, self._port.peer, reason, time.monotonic())
             self._exchange.wake()
 
@@ -143,7 +150,7 @@ class Subscriber:
         while await self._heard_entries.wait():
             self._heard_entries.clear()
             count = self._entry_count
-            await self._exchange.store.save()
+            await self._membership.store.save()
             self._port.send(FrameType.GOSSIP, {"stored": count})
 
     async def keep_subscribed(self) -> None:
@@ -173,10 +180,10 @@ class Subscriber:
     async def _is_known_log(self, key: OriginPartition) -> bool:
         """Check that the neighbour's offsets refer to the same topic as ours."""
         log_id = self._advertised.get(key, Advertisement()).log_id
-        if log_id in ("", self._exchange.advertised.get(key, Advertisement()).log_id):
+        if log_id in ("", self._exchange.router.advertised.get(key, Advertisement()).log_id):
             return True
         try:
-            await self._exchange.note_origin(key.origin, log_id)
+            await self._exchange.histories.note_origin(key.origin, log_id)
         except PeerRefusedError:
             self._refuse(key, f"{self._port.peer} has a different log under the name {key.origin}")
             return False

@@ -2,9 +2,10 @@
 
 import asyncio
 
+from streams.federation.directory import Update
 from streams.links.channel import Port
-from streams.state.gossip.directory import Update
-from streams.state.gossip.exchange import Advertisement, Exchange
+from streams.state.gossip.exchange import Exchange
+from streams.state.gossip.router import Advertisement
 from streams.state.gossip.routes import OriginPartition
 from transport.frame import FrameType
 
@@ -22,11 +23,11 @@ class Announcer:
 
     def announce(self) -> None:
         """Send what the neighbour has not been told yet."""
-        port, updates = self._port, self._exchange.directory.updates
+        port, updates = self._port, self._exchange.membership.directory.updates
         entries = [u._asdict() for u in updates.values() if self._sent_entries.get(u.region) != u]
         paths = {
             key: advertised
-            for key, advertised in self._exchange.advertised.items()
+            for key, advertised in self._exchange.router.advertised.items()
             if key.partition in port.partitions and key.origin != port.peer
         }
         withdrawn = {key: Advertisement() for key in self._sent_paths if key not in paths}

@@ -51,7 +51,7 @@ class Forwarder:
         self._exchange = exchange
         self._log = exchange.log
         self._status = status
-        self._confirm = exchange.settings.lease.guard()
+        self._confirm = exchange.membership.lease.guard()
         self._outbox = outbox
         self._on_obstacle = on_obstacle
         self._active: dict[int, Subscription] = {}

@@ -89,11 +89,11 @@ class CacheSweeper:
 
     def _withheld_key_spaces(self) -> set[str]:
         """Return those that must not stay in the cache, whose entries name no origin."""
-        residency = self._exchange.settings.residency
+        membership = self._exchange.membership
         return {
             key_space
             for key_space in self._exchange.view.store.resident
-            if residency.held_refusal(Entities(key_space, is_encrypted=True), self._port.peer)
+            if membership.held_refusal(Entities(key_space, is_encrypted=True), self._port.peer)
         }
 
     def _is_visible(self, entity_id: str) -> bool:

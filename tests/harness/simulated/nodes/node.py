@@ -64,6 +64,10 @@ class Node(Process):
         return self.module("links").exchange
 
     @property
+    def membership(self):
+        return self.product._node.membership
+
+    @property
     def mirror(self):
         return self.module("mirror").mirror
 

@@ -118,7 +118,7 @@ def _slower(timers):
     if Timers.STREAMS in timers:
         yield patch("transport.aio.sending.POLL_S", 2)
         yield patch(
-            "dwcp.node.modules.links.LinkSteering", partial(LinkSteering, every_ns=RARE_S * 10**9)
+            "dwcp.node.link_ends.LinkSteering", partial(LinkSteering, every_ns=RARE_S * 10**9)
         )
     if Timers.STATE in timers:
         yield patch.multiple("streams.state.agents", EXPIRY_S=RARE_S, MARK_MS=RARE_S * 1_000)

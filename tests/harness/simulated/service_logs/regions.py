@@ -85,7 +85,7 @@ class LogNode(Node):
 
     @property
     def tunnels(self):
-        return self.exchange.tunnels
+        return self.membership.tunnels
 
 
 class LogRegion(Region, LogCalls):

@@ -8,8 +8,8 @@ import pytest
 from connectors.ciphertext.jwe import START, Key
 from connectors.log import LogRecord, NewRecord, RecordRange, TopicSpec
 from streams import topics
+from streams.federation.directory import RegionEntry
 from streams.security.residency import Residency
-from streams.state.gossip.directory import RegionEntry
 from streams.state.gossip.subscription import Policy
 from tests.harness.web_node import encrypted, one_region
 

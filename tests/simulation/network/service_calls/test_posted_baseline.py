@@ -23,7 +23,7 @@ async def test_it_reaches_the_peer_and_outlives_the_timer_and_a_restart_until_wi
         await world.start()
         await east.node.write(*(put(f"vm-{n}", {"text": f"{n} " * 200}) for n in range(200)))
         links = east.node.module("links")
-        baselines, (sender,) = links._baselines, links.senders.senders
+        baselines, (sender,) = links.ends.baselines, links.senders.senders
         name = (await post(east.node, {"id": "vms", "data": DATA}))["baseline"]
         await until(lambda: baselines.baseline(sender) == DATA.encode(), 60, "use")
         held = (await west.node.read("/status"))["baselines"]["held"]
@@ -37,7 +37,7 @@ async def test_it_reaches_the_peer_and_outlives_the_timer_and_a_restart_until_wi
         assert baselines.baseline(rejoined) == DATA.encode()
 
         node = await east.restart()
-        assert await node.module("links")._baselines.make() == {"baseline": name}
+        assert await node.module("links").ends.baselines.make() == {"baseline": name}
         assert (await post(node, {}))["baseline"] not in (name, None)
 
 

@@ -9,7 +9,7 @@ from streams.mirror.rules.rule import Rule
 from streams.security.gate import Restrictions
 from streams.service_logs.errors import RegionUnreachableError
 from streams.service_logs.io import transfer
-from streams.service_logs.membership import Membership
+from streams.service_logs.membership import LogMembership
 from tests.harness.simulated.service_logs.calls import TOPIC, entries
 from tests.harness.waiting import until
 
@@ -193,7 +193,7 @@ async def test_a_transfer_stops_when_residency_becomes_stricter(opted_in):
     records = transfer.fetch(b.nodes[0].tunnels, "a", LOG)
     async with contextlib.aclosing(records):
         await anext(records)
-        a.nodes[0].mirror.settings.residency.restrictions = Restrictions({TOPIC: ["c"]})
+        a.nodes[0].mirror.membership.residency.restrictions = Restrictions({TOPIC: ["c"]})
         with pytest.raises(RegionUnreachableError, match="may only go to c"):
             _ = [record async for record in records]
 
@@ -204,7 +204,7 @@ async def test_no_checksum_goes_to_a_region_that_residency_excludes(world):
     (await a.append(entries(1, 10), failover=True, regions=["b"], wait="all")).ok()
 
     async def checksums(asker, holder):
-        holding = await asker.nodes[0].logs.member.ask(LOG, holder.name, Membership())
+        holding = await asker.nodes[0].logs.member.ask(LOG, holder.name, LogMembership())
         return [bool(copy.checksum) for copy in holding.copies]
 
     assert await checksums(a, b) == await checksums(b, a) == [True]

@@ -4,6 +4,9 @@ from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Final
 
+from streams.federation.peers import Peers
+from streams.federation.standings import Standing
+
 # Only for a region that an operator took out: one that is merely silent may be alive.
 _IF_GONE: Final = "if it is gone for good, read `dwcp federation evict --help`"
 
@@ -35,3 +38,20 @@ class Departure(Enum):
 
 Departures = Mapping[str, Departure]
 """By region."""
+
+
+def departures(peers: Peers, standings: Mapping[str, Standing]) -> Departures:
+    """Return the regions that a command or the configuration keeps from linking with ours."""
+    absent = {}
+    for region, standing in standings.items():
+        if standing is Standing.EVICTED:
+            absent[region] = Departure.EVICTED
+        elif region in peers.left:
+            absent[region] = Departure.LEFT
+        elif region in peers.known:
+            continue
+        elif standing is Standing.LEFT:
+            absent[region] = Departure.REMOVED if peers.members_only else Departure.UNLISTED
+        elif peers.members_only:
+            absent[region] = Departure.DISTANT
+    return absent

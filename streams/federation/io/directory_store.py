@@ -13,11 +13,10 @@ from connectors.records import records_until
 from connectors.retries import Retries
 from schemas.clocks import stamp_wall_ms
 from streams import topics
+from streams.federation.directory import Directory, RegionEntry, Update
+from streams.federation.gaps import Gaps, gaps_by_rules, published_gaps, tells_of, with_times
 from streams.security.announcements import covers
 from streams.settings_topic import SettingsView, save_setting
-from streams.state.gossip.directory import Directory, RegionEntry, Update
-from streams.state.gossip.gaps import gaps_by_rules, published_gaps, tells_of, with_times
-from streams.state.repair.rulebook import Gaps
 
 log = structlog.get_logger(__name__)
 
@@ -29,24 +28,29 @@ PUBLISHED_KEY: Final = b"dwcp:directory"
 class DirectoryStore:
     """A node's directory, shared with the region's other nodes through `dwcp.settings`.
 
+    Args:
+        has_links: False at a node that only mirrors. Its directory stays empty.
+
     Attributes:
         gaps: What our region may lack of each origin. It is stored with that origin's entry, so
             it is durable before a record with such a gap is sent here.
+        listeners: Called when a merge has changed the directory.
     """
 
-    def __init__(self, region: str, view: SettingsView, on_change: Callable[[], None]) -> None:
+    def __init__(self, region: str, view: SettingsView, *, has_links: bool = True) -> None:
         self.directory = Directory()
         self.gaps: dict[str, Gaps] = {}
+        self.listeners: list[Callable[[], None]] = []
         self._region = region
         self._view = view
         self._log = view.log
-        self._on_change = on_change
         self._stored: dict[str, tuple[Update, Gaps | None]] = {}
         self._announced: RegionEntry | None = None
         self._published_gaps: dict[str, int] = {}
         self._saving = asyncio.Lock()
         self._changed = asyncio.Event()
-        view.subscribe(PREFIX, self._on_setting)
+        if has_links:
+            view.subscribe(PREFIX, self._on_setting)
 
     async def load(self) -> None:
         """Read what is stored; raises `LogError` if Kafka is away."""
@@ -87,7 +91,8 @@ class DirectoryStore:
                 self.note_gaps(update.region, gaps)
                 self._publish_gaps()
                 self._changed.set()
-                self._on_change()
+                for listener in self.listeners:
+                    listener()
         except ValueError as error:
             log.warning("directory.entry_ignored", region=update.region, error=str(error))
 

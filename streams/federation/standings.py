@@ -4,8 +4,8 @@ import enum
 from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
 
+from streams.federation.directory import Directory
 from streams.federation.peers import Peers
-from streams.state.gossip.directory import Directory
 
 
 class Standing(enum.StrEnum):
