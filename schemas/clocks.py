@@ -1,7 +1,8 @@
 """Hybrid logical clock: wall milliseconds with a counter, in one integer.
 
 Layout: 48 bits of Unix milliseconds, 16 bits of count; so the natural order of integers is the
-order of time, and the region breaks ties where two are equal.
+order of time, and the region breaks ties where two are equal. Some counts have a meaning:
+`schemas.stamp_counts`.
 
 Invariants: a clock never gives the same stamp twice; it never gives one below any it has observed.
 

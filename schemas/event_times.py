@@ -15,13 +15,13 @@ from schemas.changes import AGE_MS_MAX, DRIFT_MS_MAX, LATE, FieldDelta, StateCha
 from schemas.clocks import pack_stamp, stamp_wall_ms
 from schemas.errors import InvalidChangeError
 from schemas.patching import has_index
+from schemas.stamp_counts import EVENT_NS_PER_COUNT
 
 EVENT_TIME: Final = "event_time"
 TIMED: Final = f"+event{LATE}"
 """Ends the id of a timed change."""
 EVENT_AGE_MS_MAX: Final = AGE_MS_MAX - 60_000  # leaves a checked change the time to be appended
 
-_NS_PER_COUNT: Final = 128  # counts from 8,192 mark the rows of tables, and erasures
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _RFC_3339: Final = re.compile(
     r"(?P<seconds>\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d)"
@@ -51,7 +51,7 @@ def event_stamp(event_time: object) -> int:
     time_ms = (second - _EPOCH) // timedelta(milliseconds=1) + fraction_ms
     if time_ms <= 0:
         raise InvalidChangeError(EVENT_TIME, text, "give a time of the last seven days")
-    return pack_stamp(time_ms, rest_ns // _NS_PER_COUNT)
+    return pack_stamp(time_ms, rest_ns // EVENT_NS_PER_COUNT)
 
 
 def check_timed_deltas(deltas: Iterable[FieldDelta]) -> None:

@@ -12,7 +12,7 @@ distance. Within such a step, a region's own write wins over a copy, and then a 
 from typing import Final
 
 from schemas.clocks import COUNT_MAX, pack_stamp, stamp_wall_ms
-from streams.state.crdt.bases import RESCUE_COUNT_MIN, SCRUB_COUNT
+from schemas.stamp_counts import RESCUE_COUNT_MIN, SCRUB_COUNT, count_of
 
 _OF_VALUE: Final = 1
 _OF_AUTHOR: Final = 2
@@ -23,12 +23,12 @@ _STEP_MAX: Final = (SCRUB_COUNT - RESCUE_COUNT_MIN) // _COUNTS_PER_STEP - 1
 
 def is_scrub(stamp: int) -> bool:
     """Tell whether a stamp is a scrub's."""
-    return stamp & COUNT_MAX == SCRUB_COUNT
+    return count_of(stamp) == SCRUB_COUNT
 
 
 def is_rescue(stamp: int) -> bool:
     """Tell whether a stamp is a rescue's."""
-    return RESCUE_COUNT_MIN <= stamp & COUNT_MAX < SCRUB_COUNT
+    return RESCUE_COUNT_MIN <= count_of(stamp) < SCRUB_COUNT
 
 
 def is_erasing(stamp: int) -> bool:
@@ -74,7 +74,7 @@ def _first_time_ms(stamp: int) -> int:
     """Return the time of a write; for a rescue, the start of its original's step."""
     if not is_rescue(stamp):
         return stamp_wall_ms(stamp)
-    step = max(0, _STEP_MAX - ((stamp & COUNT_MAX) - RESCUE_COUNT_MIN) // _COUNTS_PER_STEP)
+    step = max(0, _STEP_MAX - (count_of(stamp) - RESCUE_COUNT_MIN) // _COUNTS_PER_STEP)
     width_bits = max(0, step // _STEPS_PER_WIDTH - 1)
     distance = step - width_bits * _STEPS_PER_WIDTH
     return ((stamp_wall_ms(stamp) >> width_bits) - distance) << width_bits

@@ -7,11 +7,7 @@ follow from that log alone: every region decides alike, whatever else it has app
 
 from typing import Final, NamedTuple
 
-from schemas.clocks import COUNT_MAX
-
 BASES_MAX: Final = 4  # of one entity and one origin; the oldest goes, and its producer is asked
-RESCUE_COUNT_MIN: Final = 1 << 15  # stamps with such a count are an erasure's
-SCRUB_COUNT: Final = COUNT_MAX - 2  # in the stamp of a write by which an erasure removes others
 NODE_PRODUCER: Final = "/http"  # follows a node's name
 
 BaseKey = tuple[str, str]  # origin, producer

@@ -14,7 +14,7 @@ import xxhash
 
 from schemas.amendments import SWITCH, check_amendment
 from schemas.changes import AGE_MS_MAX, LATE, StateChange, check_change, is_withheld
-from schemas.clocks import COUNT_MAX, pack_stamp
+from schemas.clocks import pack_stamp
 from schemas.errors import (
     EventError,
     UnknownBaseError,
@@ -27,8 +27,9 @@ from schemas.ids import Version
 from schemas.lifetimes import TTL, split_lifetime
 from schemas.partitioning import key_space_of, partition_of
 from schemas.patching import patched_text
+from schemas.stamp_counts import SCRUB_COUNT, count_of
 from schemas.tokens import join_positions
-from streams.state.crdt.bases import SCRUB_COUNT, Base, BaseKey, Bases
+from streams.state.crdt.bases import Base, BaseKey, Bases
 from streams.state.crdt.collection import collect
 from streams.state.crdt.compression import Compressor
 from streams.state.crdt.coverage import Coverage
@@ -506,7 +507,7 @@ class PartitionState:
             stamp = change["hybrid_timestamp"] or version.stamp  # as its producer knows it
             base = None if document is None else Base(stamp, document)
             self._keep_base(entity, (version.region, producer), base)
-        if entity.bases and version.stamp & COUNT_MAX == SCRUB_COUNT:
+        if entity.bases and count_of(version.stamp) == SCRUB_COUNT:
             for key, erased in entity.bases.of_nodes(version.region).items():
                 if erased.stamp < version.stamp:
                     self._keep_base(entity, key, None)

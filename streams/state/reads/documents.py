@@ -6,6 +6,7 @@ from typing import Any, Final
 from connectors.ciphertext.jwe import START
 from schemas.lifetimes import TTL, split_lifetime
 from schemas.patching import plain_value
+from schemas.stamp_counts import count_of
 from streams.state.admin.backup import typed_fields
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import CausalField
@@ -117,7 +118,7 @@ def entity_detail(stored: Entity, state: PartitionState, view: StateView) -> dic
         "document": view.document(entity),
         "version": {
             "wall_ms": version.stamp >> 16,
-            "count": version.stamp & 0xFFFF,
+            "count": count_of(version.stamp),
             "region": version.region,
             "offset": version.offset,
             "index": version.change_index,

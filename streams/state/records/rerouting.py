@@ -13,12 +13,12 @@ from typing import Final, NamedTuple
 from connectors import tracing
 from connectors.log import Headers, LogRecord, NewRecord
 from schemas.changes import DRIFT_MS_MAX, LATE, LATE_BLIND, REROUTED, StateChange, check_change
-from schemas.clocks import COUNT_MAX, pack_stamp, stamp_wall_ms
+from schemas.clocks import pack_stamp, stamp_wall_ms
 from schemas.errors import WrongRegionError
 from schemas.field_writes import CONTRIBUTING, needs_seen
 from schemas.lifetimes import split_lifetime
 from schemas.registry import encode_event
-from streams.state.crdt.bases import RESCUE_COUNT_MIN
+from schemas.stamp_counts import REROUTED_STEP, RESCUE_COUNT_MIN, count_of
 from streams.state.records.conversion import original_offset
 from streams.state.records.dead_letters import Place
 from streams.topics import STATE
@@ -26,8 +26,6 @@ from streams.topics import STATE
 RESENT_HEADER: Final = "dwcp-resent"
 """Names where a change stood before. No release replays a dead letter that has such a copy."""
 CLOCKS_MS: Final = 3_600_000  # how far the clock that dated a change may be ahead of our Kafka's
-
-_STAMP_STEP: Final = 2  # a change's amendment takes the stamp in between
 
 
 class Misplaced(NamedTuple):
@@ -127,8 +125,8 @@ def in_log_order(misplaced: Misplaced, last: LastStamps) -> tuple[int, LastStamp
     stamp = pack_stamp(misplaced.written_ms)
     is_plausible = stamp_wall_ms(previous) <= misplaced.record.record_time_ms + DRIFT_MS_MAX
     if is_plausible:  # else a broker's clock has been set back
-        stamp = max(stamp, previous + _STAMP_STEP)
-    if stamp & COUNT_MAX >= RESCUE_COUNT_MIN - _STAMP_STEP:
+        stamp = max(stamp, previous + REROUTED_STEP)
+    if count_of(stamp) >= RESCUE_COUNT_MIN - REROUTED_STEP:
         stamp = pack_stamp(stamp_wall_ms(stamp) + 1)
     if misplaced.is_converted:
         return stamp, last._replace(converted=stamp)

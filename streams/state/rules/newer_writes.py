@@ -4,8 +4,8 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from schemas.amendments import step
-from schemas.clocks import COUNT_MAX
 from schemas.ids import Version
+from schemas.stamp_counts import count_of
 from streams.state.crdt.field_types import Field, Register, SlotKey
 from streams.state.crdt.reading import ByType
 from streams.state.crdt.rules2_types import Base, Contributions, Excluded, Members, Run, Sum, Value
@@ -133,4 +133,4 @@ class NewerWrites:
 
 def _may_be_amendment(version: Version) -> bool:
     """An amendment's timestamp is one count above another. An append time has the count 0."""
-    return version.stamp & COUNT_MAX > 0
+    return count_of(version.stamp) > 0

@@ -12,15 +12,19 @@ is the record's hour since 1970, and a bit of the count says so. Windows move on
 from typing import Final, NamedTuple
 
 from schemas.changes import AGE_MS_MAX
-from schemas.clocks import COUNT_MAX, pack_stamp, stamp_wall_ms
-from streams.state.crdt.bases import RESCUE_COUNT_MIN, SCRUB_COUNT
+from schemas.clocks import pack_stamp, stamp_wall_ms
+from schemas.stamp_counts import (
+    LANE_COUNT_MIN,
+    OLD_ROW_BIT,
+    RESCUE_COUNT_MIN,
+    SCRUB_COUNT,
+    count_of,
+)
 
 APPEND_MS_MAX: Final = 300_000  # between stamping a row and appending it
 WINDOW_MS: Final = 900_000  # hours until 2072
 SNAPSHOT_MS: Final = 0  # the time of a snapshot's row, which does not say when it was written
 _HOUR_MS: Final = 3_600_000
-_OLD: Final = RESCUE_COUNT_MIN >> 1
-_LANE_MIN: Final = _OLD >> 1  # above the counts of other writers, whose writes follow no lane
 _PARTITION_BITS: Final = 10
 
 
@@ -56,12 +60,12 @@ class Timing(NamedTuple):
 
 def lane_of(reading: int, partition: int) -> int:
     """Return the lane of an input's partition; `reading` counts the starts from its beginning."""
-    return _LANE_MIN + ((reading << _PARTITION_BITS) + partition) % _LANE_MIN
+    return LANE_COUNT_MIN + ((reading << _PARTITION_BITS) + partition) % LANE_COUNT_MIN
 
 
 def is_old(stamp: int) -> bool:
     """Tell whether a stamp stands for a record that was too old for its own time."""
-    return _OLD <= stamp & COUNT_MAX < RESCUE_COUNT_MIN
+    return OLD_ROW_BIT <= count_of(stamp) < RESCUE_COUNT_MIN
 
 
 def row_stamp(timing: Timing, current: Current | None, now_ms: int) -> int | None:
@@ -92,7 +96,7 @@ def stamp_after_erasure(timing: Timing, current: Current | None, now_ms: int) ->
 
     The erasure has deleted the row, or has written our later one again outside its lane.
     """
-    count = 0 if current is None else current.stamp & COUNT_MAX
+    count = 0 if current is None else count_of(current.stamp)
     if current is None or not (
         count == SCRUB_COUNT or (count >= RESCUE_COUNT_MIN and current.is_own)
     ):
@@ -113,7 +117,7 @@ def rescue_stamp(own: int, arriving: int, now_ms: int, *, wins_tie: bool) -> int
     if not is_old(arriving) or arriving <= own or not _outranks(own, arriving, wins_tie=wins_tie):
         return None
     hour = _hour_of(own) if is_old(own) else max(_hour_of(own), _hour_of(arriving) + 1)
-    return _old_stamp(max(_window_ms(now_ms), _window_of(arriving)), hour, own % _OLD)
+    return _old_stamp(max(_window_ms(now_ms), _window_of(arriving)), hour, own % OLD_ROW_BIT)
 
 
 def _outranks(ours: int, theirs: int, *, wins_tie: bool) -> bool:
@@ -123,7 +127,8 @@ def _outranks(ours: int, theirs: int, *, wins_tie: bool) -> bool:
     """
     if is_old(ours) != is_old(theirs):
         return (_hour_of(ours), is_old(theirs)) > (_hour_of(theirs), is_old(ours))
-    return (_hour_of(ours), ours % _OLD, wins_tie) > (_hour_of(theirs), theirs % _OLD, False)
+    our_lane, their_lane = ours % OLD_ROW_BIT, theirs % OLD_ROW_BIT
+    return (_hour_of(ours), our_lane, wins_tie) > (_hour_of(theirs), their_lane, False)
 
 
 def _window_of(stamp: int) -> int:
@@ -131,13 +136,13 @@ def _window_of(stamp: int) -> int:
 
 
 def _lane_in(stamp: int) -> int:
-    return stamp & COUNT_MAX & ~_OLD
+    return count_of(stamp) & ~OLD_ROW_BIT
 
 
 def _in_lane(stamp: int, lane: int) -> int:
     """Return the lowest stamp of a lane that stands for the same time, and is not below it."""
-    count, step_ms = (_OLD | lane, WINDOW_MS) if is_old(stamp) else (lane, 1)
-    is_below = count < stamp & COUNT_MAX
+    count, step_ms = (OLD_ROW_BIT | lane, WINDOW_MS) if is_old(stamp) else (lane, 1)
+    is_below = count < count_of(stamp)
     return pack_stamp(stamp_wall_ms(stamp) + step_ms * is_below, count)
 
 
@@ -146,7 +151,7 @@ def _window_ms(now_ms: int) -> int:
 
 
 def _old_stamp(window_ms: int, hour: int, lane: int) -> int:
-    return pack_stamp(window_ms + min(hour, WINDOW_MS - 1), _OLD | lane)
+    return pack_stamp(window_ms + min(hour, WINDOW_MS - 1), OLD_ROW_BIT | lane)
 
 
 def _hour(time_ms: int) -> int:
@@ -162,7 +167,7 @@ def _is_later(timing: Timing, own: int, now_ms: int) -> bool:
     """Compare a record with our row of another lane, as exactly as that row's stamp allows."""
     time_ms = _time_against(timing, own)
     if is_old(own):
-        return (_hour(time_ms), timing.lane) > (_hour_of(own), own % _OLD)
+        return (_hour(time_ms), timing.lane) > (_hour_of(own), own % OLD_ROW_BIT)
     return pack_stamp(max(0, min(time_ms, now_ms)), timing.lane) > own
 
 
@@ -175,7 +180,8 @@ def _time_against(timing: Timing, own: int) -> int:
     if timing.sent_ms is None:
         return timing.time_ms
     lane = _lane_in(own)
-    is_reread = _LANE_MIN <= lane < _OLD and (lane ^ timing.lane) >> _PARTITION_BITS != 0
+    is_lane = LANE_COUNT_MIN <= lane < OLD_ROW_BIT
+    is_reread = is_lane and (lane ^ timing.lane) >> _PARTITION_BITS != 0
     if is_reread or timing.is_undated:
         return max(timing.time_ms, timing.sent_ms)
     return timing.time_ms
