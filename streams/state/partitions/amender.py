@@ -8,7 +8,7 @@ letters of the refused changes are durable. A new owner reviews only what follow
 import asyncio
 import weakref
 from collections import OrderedDict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -29,6 +29,7 @@ from streams.state.crdt.outcomes import Outcome, Position, as_batch
 from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.lifecycle import Lifecycle, Phase
+from streams.state.partitions.oversized import append_or_dead_letter
 from streams.state.partitions.previews import Previews
 from streams.state.records.conversion import original_offset
 from streams.state.records.dead_letters import Place
@@ -257,23 +258,24 @@ class Amender:
     async def _append(
         self, first: list[NewRecord], amendments: list[Amendment], note: ReviewNote
     ) -> None:
-        records = [_record(amendment) for amendment in amendments]
-        while True:
-            try:
-                offsets = await self._snapshots.note_review(note, first + records)
-                break
-            except RecordTooLargeError as error:
-                if not records:
-                    raise
-                index = max(range(len(records)), key=lambda index: records[index].size_bytes)
-                amendments.pop(index).offset = -1
-                key, value, *_ = records.pop(index)
-                place = Place(STATE, self._state.partition, note.reviewed_end - 1, -2 - index)
-                lost = LogRecord(place.offset, self._state.heard_ms[self._region], key, value, ())
-                await self._context.letters.write_dead_letter(self._region, place, lost, error)
-        self.note_written(offsets)
-        for amendment, offset in zip(amendments, offsets[len(first) :], strict=True):
-            amendment.offset = offset
+        async def append(outgoing: Sequence[tuple[Amendment, NewRecord]]) -> None:
+            records = [record for _, record in outgoing]
+            offsets = await self._snapshots.note_review(note, first + records)
+            self.note_written(offsets)
+            for (amendment, _), offset in zip(outgoing, offsets[len(first) :], strict=True):
+                amendment.offset = offset
+
+        async def write_letter(amendment: Amendment, error: RecordTooLargeError) -> None:
+            # It has no place in the log. Indexes below -1 keep its letter apart from a change's.
+            index = amendments.index(amendment)
+            amendments.pop(index).offset = -1
+            place = Place(STATE, self._state.partition, note.reviewed_end - 1, -2 - index)
+            key, value, *_ = _record(amendment)
+            lost = LogRecord(place.offset, self._state.heard_ms[self._region], key, value, ())
+            await self._context.letters.write_dead_letter(self._region, place, lost, error)
+
+        outgoing = [(amendment, _record(amendment)) for amendment in amendments]
+        await append_or_dead_letter(outgoing, append, write_letter)
 
     def _letter(self, record: LogRecord, refusal: Refusal) -> tuple[Place, LogRecord, DwcpError]:
         change, version, error = refusal

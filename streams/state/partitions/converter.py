@@ -12,8 +12,9 @@ The owner reads ahead of its position and converts all that has arrived in one t
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 import structlog
@@ -26,7 +27,6 @@ from schemas.errors import (
     EventError,
     LogError,
     OutcomeUnknownError,
-    RecordTooLargeError,
     SchemaRegistryError,
     UnknownSchemaError,
 )
@@ -35,6 +35,7 @@ from schemas.input_forms import form_of
 from schemas.registry import Record
 from streams import topics
 from streams.state.partitions.context import PartitionContext
+from streams.state.partitions.oversized import append_or_dead_letter
 from streams.state.records.conversion import (
     Rewriter,
     is_left_by_older,
@@ -212,9 +213,7 @@ class Converter:
             is_overtaken = record.offset in overtaken
             converted = self._rewriter.convert(record, name, event, is_overtaken=is_overtaken)
             conversions.append((record, converted))
-        if conversions and (offsets := await self._append(conversions)):
-            self._rewriter.note_appended(offsets[-1], end)
-            self.converted_end = offsets[-1] + 1
+        await append_or_dead_letter(conversions, partial(self._append, end), self._refuse)
         self._left_out.difference_update(r.offset for r in records if r.offset < end)
         self._settled_end, self._is_in_doubt = max(end, self._settled_end), False
         if failure is not None:
@@ -227,17 +226,13 @@ class Converter:
             )
         return await read_original(original, self._region, self._context.schema_ids)
 
-    async def _append(self, conversions: list[tuple[LogRecord, NewRecord]]) -> list[int]:
-        """Append the converted record of each original; refuse one that has outgrown the topic."""
-        records = [converted for _, converted in conversions]
-        try:
-            return await self._writer.append(topics.STATE, self._partition, records)
-        except RecordTooLargeError as error:
-            if half := len(conversions) // 2:
-                offsets = await self._append(conversions[:half])
-                return offsets + await self._append(conversions[half:])
-            await self._refuse(conversions[0][0], error)
-            return []
+    async def _append(self, end: int, conversions: Sequence[tuple[LogRecord, NewRecord]]) -> None:
+        """Append the converted records of the originals before an offset."""
+        if conversions:
+            records = [converted for _, converted in conversions]
+            offsets = await self._writer.append(topics.STATE, self._partition, records)
+            self._rewriter.note_appended(offsets[-1], end)
+            self.converted_end = offsets[-1] + 1
 
     async def _refuse(self, original: LogRecord, error: DwcpError) -> None:
         place = Place(topics.STATE, self._partition, original.offset)

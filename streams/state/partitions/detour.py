@@ -39,6 +39,7 @@ from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.detour_history import SeenEnds, lettered_changes, resent_end
 from streams.state.partitions.lifecycle import Lifecycle, Phase
+from streams.state.partitions.oversized import append_or_dead_letter
 from streams.state.records.dead_letters import Place
 from streams.state.records.rerouting import (
     DetourNote,
@@ -317,20 +318,15 @@ class Detour:
             if self._state.merge_rules(self._region) > 1:
                 stamp, stamps = in_log_order(change, stamps)
             copies.append((change, rerouted(change, self._region, stamp, seen_end)))
-        while True:
-            try:
-                async with self._committing:
-                    await self._commit(end, stamps, copies)
-                break
-            except RecordTooLargeError as error:
-                if not copies:
-                    raise
-                largest = max(range(len(copies)), key=lambda index: copies[index][1].size_bytes)
-                place, record, producer, refused, *_ = copies.pop(largest)[0]
-                await self._refuse(place, _alone(record, producer, refused), error)
+
+        async def append(fitting: Sequence[tuple[Misplaced, NewRecord]]) -> None:
+            async with self._committing:
+                await self._commit(end, stamps, fitting)
+            count = self._state.partition_count
+            self._context.detours.note_rerouted([change for change, _ in fitting], count)
+
+        await append_or_dead_letter(copies, append, self._refuse_change)
         self._refused.clear()
-        count = self._state.partition_count
-        self._context.detours.note_rerouted([change for change, _ in copies], count)
 
     async def _commit(
         self, next_offset: int, stamps: LastStamps, copies: Sequence[tuple[Misplaced, NewRecord]]
@@ -347,6 +343,10 @@ class Detour:
         ends = {target: some[-1] + 1 for target, some in zip(by_target, offsets, strict=True)}
         self._seen_ends.note_landed([change for change, _ in copies], ends)
         self._context.view.progress.happened()
+
+    async def _refuse_change(self, misplaced: Misplaced, error: DwcpError) -> None:
+        place, record, producer, change, *_ = misplaced
+        await self._refuse(place, _alone(record, producer, change), error)
 
     async def _refuse(self, place: Place, record: LogRecord, error: DwcpError) -> None:
         await self._context.letters.write_dead_letter(self._region, place, record, error)
