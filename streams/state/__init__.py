@@ -6,18 +6,18 @@ the same records have the same entities, and no change is lost, because of these
 1. Changes of different regions commute, and only its origin's log decides what a record means.
    Otherwise the order of arrival shows in the result. `Entity.apply`, `Converter`, `Amender`
 2. Each origin's records are appended and applied in order, without holes. Otherwise the version
-   vector covers a record that was never applied. `ReplicaAppender.append`, `RecordApplier.apply`
+   vector covers a record that was never applied. `ReplicaAppender.append`, `next_step`
 3. A record below the version vector, or below that of its bucket, changes nothing. Otherwise a
    replay or a second route increments a counter twice. `PartitionState.apply`
 4. A link acknowledges only what is in `dwcp.replica.state`, and resumes from what is there.
    Otherwise a crash of the receiver loses records. `ReplicaWriter`, `ReplicaAppender.cursor`
 5. A record of an unknown schema pauses its topic. Otherwise an older node skips what a newer one
-   applies. `RecordApplier._apply_changes`
+   applies. `RunApplier._apply`
 6. A manifest's offsets are read before the first bucket, and written after the last is durable.
    Otherwise a recovery skips changes that the buckets lack. `SnapshotStore._write`
 7. No snapshot covers a record whose dead letter, conversion or amendment is not durable. Otherwise
-   a crash loses it. `RecordApplier.has_pending_writes`, `Converter.settle`, `Amender.flush`, and
-   `Detour.store_backlog` for a misplaced change
+   a crash loses it. `OwnedPartition._has_pending_writes`, `Converter.settle`, `Amender.flush`,
+   and `Detour.store_backlog` for a misplaced change
 8. A new owner fences the previous one before it loads the snapshot, and a failed writer is not used
    again. Otherwise a zombie overwrites newer buckets. `PartitionManager.recover`, `Lifecycle.lose`
 9. A tombstone is kept until no region can deliver an older write. Otherwise that write revives the

@@ -56,9 +56,6 @@ def add_agents(app: Any, manager: PartitionManager, snapshots: SnapshotTimes, fa
 def follow_group(app: Any, manager: PartitionManager, handover: Handover, fail: Fail) -> None:
     """Tell the partitions of each rebalance of a Faust app that is not started."""
 
-    async def on_revoked(_: Any, revoked: Any, **__: Any) -> None:
-        manager.expect_gaps({tp.partition for tp in revoked})
-
     async def on_assigned(_: Any, assigned: Any, **__: Any) -> None:
         by_topic = [
             {tp.partition for tp in assigned if tp.topic == topic} for topic in topics.APPLIED
@@ -71,7 +68,6 @@ def follow_group(app: Any, manager: PartitionManager, handover: Handover, fail: 
             confirm = app.consumer.confirm_membership
             handover.follow(app.consumer_generation_id, by_topic[0], steps, confirm)
 
-    app.on_partitions_revoked.connect(on_revoked)
     app.on_partitions_assigned.connect(on_assigned)
 
 

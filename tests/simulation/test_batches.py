@@ -59,11 +59,12 @@ async def outcome(seed, batch_size):
             _, time_ms, key, value, headers = by_offset.get(offset, records[0])
             record = NewRecord(key, value, headers, time_ms)
             ams.cluster.append(topic, 0, record, is_aborted=offset not in by_offset)
-        delivered = records[:40] + records[45:70] + records[60:]  # a hole, and a step back
-        while delivered:
-            count = batch_size(dice)
-            await ams.manager.apply(topic, 0, delivered[:count])
-            del delivered[:count]
+        for delivered in (records[:40], records[45:70], records[60:]):  # a hole, and a step back
+            gap_from = delivered[0].offset
+            while portion := delivered[: batch_size(dice)]:
+                await ams.manager.apply(topic, 0, portion, gap_from=gap_from)
+                gap_from = portion[-1].offset + 1
+                del delivered[: len(portion)]
     owned, context = ams.manager.get(0), ams.manager.context
     return {
         "entities": {name: ams.shown(name) for name in owned.state.entities},

@@ -248,7 +248,7 @@ async def test_a_batch_whose_gap_cannot_be_read_is_applied_by_a_recovery(east):
     async def time_out(*_):
         raise LogUnavailableError("Kafka did not answer")
 
-    partition._applier._fill_gap = time_out
+    partition._applier._apply_run = time_out
     _, answer = await owner.post("/state", ADD)
     await pause_s(3)
 

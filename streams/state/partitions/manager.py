@@ -21,7 +21,6 @@ from collections.abc import (
     AsyncIterator,
     Callable,
     Collection,
-    Iterable,
     Iterator,
     Mapping,
     Sequence,
@@ -282,7 +281,6 @@ class PartitionManager:
         new = set(numbers) - kept
         self._membership = Membership(confirm)
         log.info("partitions.assigned", kept=sorted(kept), gone=sorted(gone), new=sorted(new))
-        self.expect_gaps(kept)
         self._revoke(gone)
         for number in new:
             assignment = self._assignments[number] = _Assignment()
@@ -294,11 +292,6 @@ class PartitionManager:
         """Revoke partitions that another node has taken over without our noticing."""
         self._revoke(numbers & self.assigned)
         self._announce_active()
-
-    def expect_gaps(self, numbers: Iterable[int]) -> None:
-        """Tell partitions of a rebalance, in which another node may consume some records."""
-        for number in self._owned.keys() & numbers:
-            self._owned[number].expect_gaps()
 
     async def recover(self, number: int) -> None:
         """Fence a partition's previous owner and recover it; a failure leaves it closed."""

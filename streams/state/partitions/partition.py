@@ -26,6 +26,7 @@ from streams.state.partitions.converter import Converter
 from streams.state.partitions.detour import Decode, Detour, Ownership
 from streams.state.partitions.lifecycle import Lifecycle, Phase
 from streams.state.partitions.marker import Marker
+from streams.state.partitions.runs import RunApplier, RunCollaborators
 from streams.state.records.pauses import Pause
 from streams.state.records.previews import Reviewed, reviewed_header
 from streams.state.rules.steps import Draft
@@ -74,6 +75,7 @@ class OwnedPartition:
             if preloaded is None
             else preloaded.state
         )
+        state.expiry.region = store.region
         state.expiry.peers = lambda: context.view.members - {store.region}
         self._context = context
         self._region = store.region
@@ -91,7 +93,8 @@ class OwnedPartition:
         self._detour = Detour(self._ownership, number)
         self.surplus_detours: dict[int, Detour] = {}
         parts = (self._snapshots, self._appender, converter, self._amender, self._detour)
-        self._applier = RecordApplier(context, state, lifecycle, *parts)
+        self._runs = RunApplier(context, state, lifecycle, RunCollaborators(*parts))
+        self._applier = RecordApplier(context, state, lifecycle, self._amender, self._runs)
         self._marker = Marker(context.view.staleness.clock(number))
         self._marked_end = 0
         self._catch_ups: set[asyncio.Task[None]] = set()
@@ -121,7 +124,7 @@ class OwnedPartition:
     @property
     def is_converting(self) -> bool:
         """Whether some applied records have yet to take effect, by their conversions."""
-        return self.positions[STATE] < self._applier.hidden.converted_end
+        return self.positions[STATE] < self._runs.hidden.converted_end
 
     @property
     def detours(self) -> dict[int, Detour]:
@@ -168,7 +171,6 @@ class OwnedPartition:
             for entity in self._amender.amending.overlay.entities():
                 self.state.announce(entity, was_visible=True)  # an early index lacks amendments
             self._lifecycle.enter(Phase.ACTIVE)
-            self._applier.expect_gaps()
             self.state.reach(self.state.floor(self._region))
             self.state.set_resident(self._context.view.store.resident)  # it may have changed
             for topic in APPLIED:
@@ -324,10 +326,6 @@ class OwnedPartition:
             self._marked_end = reviewed.end
         return marked_ms
 
-    def expect_gaps(self) -> None:
-        """Note a rebalance, in which another node may have consumed some records."""
-        self._applier.expect_gaps()
-
     async def append_replica(self, origin: str, part: RecordRange) -> int:
         """Append the new records of a range of an origin's log, and return their number.
 
@@ -359,7 +357,7 @@ class OwnedPartition:
             high_watermark = await log_ends.high_watermark_after(self.number, arrived_s)
             if not self.has_reached(high_watermark):
                 await self.catch_up()
-            self._applier.hidden.note_transfer(high_watermark)
+            self._runs.hidden.note_transfer(high_watermark)
         theirs = max(part.get(self._region, 0) for part in (vector, *excerpt.vectors.values()))
         end = self.positions[STATE]
         if theirs > end:
@@ -387,11 +385,9 @@ class OwnedPartition:
         if self.state.uneven:
             self.state.reach({})
         is_optional = not (self.has_unsaved_merges or self.state.buckets_ahead)
-        if is_optional and not await self._applier.hidden.allows_snapshot(
-            self._context.view.progress
-        ):
+        if is_optional and not await self._runs.hidden.allows_snapshot(self._context.view.progress):
             return 0
-        must_wait = self._applier.has_pending_writes
+        must_wait = self._has_pending_writes
         if self.phase is not Phase.ACTIVE or must_wait():
             return 0
         with self._lifecycle.writing():
@@ -480,6 +476,10 @@ class OwnedPartition:
         await self._amender.close()
         await self._writer.close()
 
+    def _has_pending_writes(self) -> bool:
+        """Tell whether an applied record still owes Kafka a write; no snapshot may cover it yet."""
+        return self._context.letters.are_under_way(self.number) or self._detour.needs_survey
+
     async def _flush(self) -> None:
         await self._amender.flush()
         await self._detour.store_backlog()
@@ -538,7 +538,7 @@ class OwnedPartition:
                 count += await self._applier.replay(topic, min(end, ends[topic]))
             count += await self._applier.replay_by_time(ends)
             count += await self._applier.replay(STATE, ends[STATE])
-            self._applier.hidden.note_high_watermark(await self._high_watermark(), is_replay=True)
+            self._runs.hidden.note_high_watermark(await self._high_watermark(), is_replay=True)
         for topic in APPLIED:
             count += await self._applier.replay(topic, ends[topic])
         return {"entities": entity_count, "records_replayed": count, "snapshot_s": snapshot_s}

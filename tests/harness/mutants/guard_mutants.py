@@ -145,9 +145,9 @@ GUARDS: Final = {
     ): GuardTest(_ROUNDS, "test_a_stuck_partition_is_not_committed_and_holds_up_no_other"),
     Mutant(
         "an offset that the consumer has skipped passes for a marker",
-        "streams.state.partitions.applier:RecordApplier._fill_gap",
-        " or gap_from is not None",
-        "",
+        "streams.state.partitions.record_steps:next_step",
+        "position < record.offset",
+        "position + 1 < record.offset",
     ): GuardTest(
         _ROUNDS, "test_a_single_record_that_another_node_has_consumed_is_not_taken_for_a_marker"
     ),

@@ -33,7 +33,7 @@ _SNAPSHOT: Final = "streams.state.snapshots.format"
 _RECORDS: Final = "streams.state.crdt.entity_records"
 _REPLICATION: Final = "streams.state.records.replication"
 _LIFECYCLE: Final = "streams.state.partitions.lifecycle:Lifecycle"
-_APPLIER: Final = "streams.state.partitions.applier:RecordApplier"
+_RUNS: Final = "streams.state.partitions.runs:RunApplier"
 _APPENDER: Final = "streams.state.partitions.appender:ReplicaAppender"
 _SNAPSHOTS: Final = "streams.state.snapshots.store:SnapshotStore"
 _OUTBOUND: Final = "transport.session.outbound:OutboundSession"
@@ -74,15 +74,15 @@ FOUND: Final = (
     ),
     Mutant(
         "a large record met again gets another letter",
-        f"{_APPLIER}._refuse_too_large",
+        f"{_RUNS}._refuse_too_large",
         "if self._state.reject(self._region, record.offset):",
         "if self._state.reject(self._region, record.offset) or True:",
     ),
     Mutant(
         "a stray record met again gets another letter",
-        f"{_APPLIER}._apply_replicated",
-        "first.offset >= self.positions[REPLICA]:",
-        "first.offset >= 0:",
+        f"{_RUNS}._refuse_stray",
+        "record.offset >= self.positions[REPLICA]:",
+        "record.offset >= 0:",
     ),
 )
 

@@ -1,0 +1,334 @@
+"""Applies records to a partition's entities, once `applier` has put them in order.
+
+Each record ends in one of three ways:
+
+- Its changes are joined into their entities.
+- It is invalid, wholly or in part. That part gets a dead letter, and the log goes on.
+- It cannot be read yet, as when a newer release has written it. Its topic is then *paused*: no
+  later record is applied, because other regions may have applied this one.
+
+Records are applied in *runs*: consecutive records of one origin, of which only the first may need
+Kafka before it is applied, and only the last afterwards. So a run needs no `await` in between, and
+its bookkeeping is done once.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, takewhile
+from typing import Final, NamedTuple
+
+import structlog
+
+from connectors.log import LogRecord
+from schemas.errors import (
+    EventError,
+    LogError,
+    NewerSchemaError,
+    RecordTooLargeError,
+    UnknownSchemaError,
+    WrongPartitionError,
+)
+from schemas.input_forms import form_of
+from schemas.state_records import MARK
+from schemas.time_marks import mark_kind_in
+from streams import topics
+from streams.state.crdt.outcomes import Outcome, Position, Rejected
+from streams.state.crdt.partition import PartitionState
+from streams.state.partitions.amender import Amender
+from streams.state.partitions.appender import ReplicaAppender
+from streams.state.partitions.context import PartitionContext
+from streams.state.partitions.converter import Converter
+from streams.state.partitions.detour import Detour
+from streams.state.partitions.hidden_records import HiddenRecords
+from streams.state.partitions.lifecycle import Lifecycle, Phase
+from streams.state.partitions.staleness import ages_ms
+from streams.state.records.conversion import kind_at_origin
+from streams.state.records.dead_letters import Place
+from streams.state.records.pauses import Pause
+from streams.state.records.previews import PREVIEW_OFFSET
+from streams.state.records.replication import Origin, read_origin, with_origin_offsets
+from streams.state.snapshots.store import SnapshotStore
+from streams.topics import APPLIED, REPLICA, STATE, UNREADABLE
+
+log = structlog.get_logger(__name__)
+
+# A transaction's marker takes one offset. More may be aborted records, or records that are gone.
+MARKER_OFFSETS: Final = 1
+
+_new_tuple: Final = tuple.__new__  # in half the time of a named tuple's own constructor
+_Placed = tuple[LogRecord, int]  # with its offset in its origin's log
+_Applied = tuple[LogRecord, int, Outcome]  # likewise, and what it did
+
+
+class RunCollaborators(NamedTuple):
+    """The parts of a partition that a run may call on.
+
+    Attributes:
+        snapshots: Keep a checksum of what is applied, for the next manifest.
+        replicas: Appends other regions' records, and must know which are stored already.
+        converter: Rewrites a record of our log that only some nodes can read, such as JSON.
+        amender: Reviews the changes of our log under merge rules 2.
+        detour: Takes a change that was produced to the wrong partition to the right one.
+    """
+
+    snapshots: SnapshotStore
+    replicas: ReplicaAppender
+    converter: Converter
+    amender: Amender
+    detour: Detour
+
+
+class RunApplier:
+    """The run applier applies each record, writes its dead letter, or pauses its topic.
+
+    The position passes a record only when its dead letter is durable. For example, of the offsets
+    4 to 9 the record at 6 is invalid. The run applies 4 and 5, waits for the letter of 6, and
+    ends. The caller begins the next run at 7.
+
+    Attributes:
+        positions: The next offset to apply, by topic.
+        pauses: The topics of which nothing is applied now, and why.
+        hidden: The records of our log that are appended, but cannot be reviewed yet.
+    """
+
+    def __init__(
+        self,
+        context: PartitionContext,
+        state: PartitionState,
+        lifecycle: Lifecycle,
+        parts: RunCollaborators,
+    ) -> None:
+        self.positions = dict.fromkeys(APPLIED, 0)
+        self.pauses: dict[str, Pause] = {}
+        self.hidden = HiddenRecords(state, parts.amender, self.positions)
+        self._context = context
+        self._region = context.view.region
+        self._state = state
+        self._partition = state.partition
+        self._lifecycle = lifecycle
+        self._snapshots = parts.snapshots
+        self._replicas = parts.replicas
+        self._converter = parts.converter
+        self._amender = parts.amender
+        self._detour = parts.detour
+
+    async def apply_own(self, records: Iterator[LogRecord]) -> int:
+        """Apply a run of our log, and return how many of the records it has dealt with."""
+        first = next(records)
+        origin = Origin(self._region, self._partition, first.offset)
+        if pause := self.pauses.get(STATE):
+            pause.look_at(origin, first)
+            return 1
+        is_new = first.offset >= self._state.vector.get(self._region, 0)
+        if is_new and _needs_conversion(first):
+            pause = await self._convert(origin, first)
+            if pause is not None:
+                self._pause(STATE, pause)
+                return 1
+        if first.size_bytes > topics.SHIPPED_BYTES_MAX:
+            await self._refuse_too_large(first)
+            return 1
+        run = chain((first,), takewhile(_is_ordinary, records))
+        count = await self._apply(STATE, self._region, ((record, record.offset) for record in run))
+        self.hidden.note_applied()
+        await self._amender.write_soon()
+        return count
+
+    async def apply_copies(self, records: Iterator[LogRecord]) -> int:
+        """Apply a run of the replica topic, and return how many of the records it has dealt with.
+
+        A copy's headers name its origin, and its offset in that region's log.
+        """
+        first = next(records)
+        pause = self.pauses.get(REPLICA)
+        try:
+            origin = read_origin(first.headers)
+        except EventError as error:
+            if pause is None:
+                await self._refuse_stray(first, error)
+            return 1
+        if pause is not None:
+            pause.look_at(origin, first)
+            self._note_unapplied(origin, first)
+            return 1
+        run = chain([(first, origin.offset)], with_origin_offsets(records, origin))
+        count = await self._apply(REPLICA, origin.region, run)
+        await self._amender.write_soon()  # a copy can call for an amendment of ours
+        return count
+
+    async def _apply(self, topic: str, region: str, run: Iterable[_Placed]) -> int:
+        """Apply records up to one that is rejected or pauses the topic, and return their number."""
+        applied: list[_Applied] = []
+        is_own = topic == STATE
+        # Both call `PartitionState.apply`, and keep the overlay of unapplied amendments in step.
+        apply = self._amender.apply if is_own else self._amender.previews.apply
+        for record, offset in run:
+            copy_offset = None if is_own else record.offset
+            position = _new_tuple(Position, (region, offset, record.record_time_ms, copy_offset))
+            try:
+                outcome = apply(record, position)
+            except UnknownSchemaError:
+                self._note_applied(topic, region, applied)
+                self._pause_at_newer_schema(topic, Origin(region, self._partition, offset), record)
+                return len(applied) + 1
+            if outcome.rejected and (letters := self._letters_due(topic, record, outcome)):
+                self._note_applied(topic, region, applied)
+                await self._write_dead_letters(topic, region, record, letters, outcome)
+                self._note_applied(topic, region, [(record, offset, outcome)])
+                return len(applied) + 1
+            if record.value == MARK and not outcome.is_duplicate:
+                kind = kind_at_origin(record) if is_own else mark_kind_in(record.headers)
+                self._state.expiry.note_mark(region, record.record_time_ms, kind)
+            applied.append((record, offset, outcome))
+        self._note_applied(topic, region, applied)
+        return len(applied)
+
+    async def _convert(self, origin: Origin, record: LogRecord) -> Pause | None:
+        """Have a record's converted change appended to our log, or return what that waits for.
+
+        The record itself then changes nothing. Its change takes effect when the log gets there.
+        """
+        try:
+            pause = await self._converter.settle(record)
+        except LogError as error:
+            if self._lifecycle.phase is Phase.RECOVERING:
+                raise
+            self._lifecycle.lose(error)  # only the next writer can tell what was appended
+            return Pause(origin, error)
+        self.hidden.note_original(record.offset, self._converter.converted_end)
+        return pause
+
+    def _pause_at_newer_schema(self, topic: str, origin: Origin, record: LogRecord) -> None:
+        self._pause(topic, Pause(origin, NewerSchemaError(*origin)))
+        if topic == REPLICA:
+            self._note_unapplied(origin, record)
+
+    def _pause(self, topic: str, pause: Pause) -> None:
+        self.pauses[topic] = pause
+        log.warning("partition.paused", partition=self._partition, text=str(pause.error))
+
+    def _note_unapplied(self, origin: Origin, copy: LogRecord) -> None:
+        """Note a copy that waits in the replica topic, so that no link asks for it again."""
+        self._snapshots.last_records.note(origin.region, origin.offset, copy.record_time_ms)
+        self._replicas.note_stored(origin)
+
+    async def _refuse_too_large(self, record: LogRecord) -> None:
+        """Write the dead letter of a record of our log that no other region could get."""
+        error = RecordTooLargeError(
+            f"a record of {record.size_bytes:,} bytes: links carry "
+            f"{topics.SHIPPED_BYTES_MAX:,} at most, split the document"
+        )
+        if self._state.reject(self._region, record.offset):
+            place = Place(STATE, self._partition, record.offset)
+            await self._context.letters.write_dead_letter(self._region, place, record, error)
+        self._advance(STATE, [record])
+
+    async def _refuse_stray(self, record: LogRecord, error: EventError) -> None:
+        """Write the dead letter of a record in the replica topic that names no origin."""
+        if record.offset >= self.positions[REPLICA]:  # else it has its letter
+            place = Place(REPLICA, self._partition, record.offset)
+            await self._context.letters.write_dead_letter("", place, record, error)
+        self._advance(REPLICA, [record])
+
+    def _letters_due(self, topic: str, record: LogRecord, outcome: Outcome) -> list[Rejected]:
+        """Return the rejected parts of a record that need a dead letter.
+
+        A change in the wrong partition needs none, because its origin reroutes it. In our log that
+        is the detour's job, which declines it while an older node of the region could not do so.
+        """
+        invalid = [rejected for rejected in outcome.rejected if not _is_misplaced(rejected)]
+        has_misplaced = len(invalid) < len(outcome.rejected)
+        if has_misplaced and (topic == REPLICA or self._detour.take(record)):
+            return invalid
+        return outcome.rejected
+
+    async def _write_dead_letters(
+        self, topic: str, region: str, record: LogRecord, letters: list[Rejected], outcome: Outcome
+    ) -> None:
+        if topic == STATE and _needs_conversion(record):
+            return  # the converter has settled it; only its headers say that it is an original
+        for change_index, error, event in letters:
+            place = Place(topic, self._partition, record.offset, change_index)
+            rejected = record if event is None else record._replace(value=event)
+            await self._context.letters.write_dead_letter(region, place, rejected, error)
+        if outcome.wanted and topic == STATE:  # a patch has named a document that we do not have
+            await self._context.letters.ask(outcome.wanted)
+
+    def _note_applied(self, topic: str, region: str, applied: Sequence[_Applied]) -> None:
+        """Do the bookkeeping for some records, and move the position past them."""
+        if not applied:
+            return
+        # A preview has a place in the replica topic, but is no record of its origin's log.
+        if of_log := [entry for entry in applied if entry[1] != PREVIEW_OFFSET]:
+            self._note_outcomes(topic, region, of_log)
+        self._advance(topic, [record for record, _, _ in applied])
+
+    def _note_outcomes(self, topic: str, region: str, applied: Sequence[_Applied]) -> None:
+        records, offsets, outcomes = zip(*applied, strict=True)
+        touched = [entity for outcome in outcomes for entity in outcome.touched]
+        if topic == REPLICA:
+            last_offset = max(offsets)
+            last_record = records[offsets.index(last_offset)]
+            self._snapshots.last_records.note(region, last_offset, last_record.record_time_ms)
+            if touched:
+                self._amender.note_merged(touched)
+        # A recovery repeats what an earlier owner has counted, and has no readers yet.
+        if self._lifecycle.phase is not Phase.RECOVERING:
+            self._report(region, records, outcomes)
+            self._context.view.notify(touched)
+
+    def _report(
+        self, region: str, records: Sequence[LogRecord], outcomes: Sequence[Outcome]
+    ) -> None:
+        """Count records for the node's status, and show the new ones to those who watch."""
+        context = self._context
+        new = [
+            record
+            for record, outcome in zip(records, outcomes, strict=True)
+            if not outcome.is_duplicate
+        ]
+        if len(new) < len(records):
+            context.duplicates[region] += len(records) - len(new)
+        if not new:
+            return
+        context.view.staleness.hear(self._partition, region, new[-1].record_time_ms)
+        for watcher in context.view.record_watchers:
+            for record in new:
+                watcher(region, record)
+        stamps = [stamp for outcome in outcomes for stamp in outcome.stamps]
+        context.changes[region] += len(stamps)
+        if region != self._region:
+            context.visible_ms.observe(ages_ms(stamps))
+
+    def _advance(self, topic: str, records: Sequence[LogRecord]) -> None:
+        self._snapshots.note_applied(topic, records)
+        # Records come again after a rebalance, so the position must not go back.
+        self.positions[topic] = max(self.positions[topic], records[-1].offset + 1)
+        self._context.view.progress.happened()
+
+
+def consecutive(records: Sequence[LogRecord], start: int) -> Iterator[LogRecord]:
+    """Yield the records from an index on, up to the next that needs a `RecordStep` of its own."""
+    previous = records[start]
+    yield previous
+    for index in range(start + 1, len(records)):
+        record = records[index]
+        gap = record.offset - previous.offset - 1
+        if not 0 <= gap <= MARKER_OFFSETS or record.headers == UNREADABLE:
+            return
+        yield record
+        previous = record
+
+
+def _needs_conversion(record: LogRecord) -> bool:
+    return bool(form_of(record.value, record.headers))
+
+
+def _is_ordinary(record: LogRecord) -> bool:
+    """Tell whether a record of our log can be applied without asking Kafka first."""
+    is_too_large = record.size_bytes > topics.SHIPPED_BYTES_MAX
+    return not (is_too_large or form_of(record.value, record.headers))
+
+
+def _is_misplaced(rejected: Rejected) -> bool:
+    """Tell whether a change belongs to another partition. An amendment has no `event` to send."""
+    return isinstance(rejected.error, WrongPartitionError) and rejected.event is not None
