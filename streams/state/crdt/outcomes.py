@@ -1,6 +1,6 @@
 """What goes into a partition's machine, and what comes out. Pure."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from schemas import state_records
@@ -11,6 +11,7 @@ from schemas.input_forms import form_of
 from schemas.lifetimes import NEEDS_RULES_2, join_lifetime
 from schemas.registry import Record, encode_event
 from streams.state.crdt.entity import Entity
+from streams.state.crdt.superseded import SupersededChange
 
 Tracker = Callable[[Entity, StateChange, Version, int], int | None]
 """Applies a change under some merge rules as `Entity.apply` does, and keeps track of it."""
@@ -69,6 +70,7 @@ class Outcome(NamedTuple):
         touched: Entities whose fields changed, in order, maybe more than once.
         rejected: What has to go to the dead letters.
         wanted: Whole documents that producers of this log have to be asked for.
+        superseded: The changes that have lost by their timestamps.
     """
 
     is_duplicate: bool
@@ -76,6 +78,7 @@ class Outcome(NamedTuple):
     touched: list[Entity]
     rejected: list[Rejected]
     wanted: list[Record]
+    superseded: Sequence[SupersededChange] = ()
 
 
 def changes_of(value: bytes | None, region: str) -> tuple[str, Iterable[StateChange]]:

@@ -127,6 +127,11 @@ class PackedEntity:
         self._latest = newest, named
         return is_newest
 
+    def has_newer_than(self, applied: Version) -> bool:
+        """Tell whether a write that has been applied is not the newest. It unpacks nothing."""
+        latest = self._latest  # without it, the only write that shows is the newest
+        return latest is not None and latest[0] is not None and latest[0] > applied
+
     def note_place(self, place: int) -> None:
         """Remember where a write stands; the oldest of too many goes."""
         packed = self._packed

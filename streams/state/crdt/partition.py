@@ -47,6 +47,7 @@ from streams.state.crdt.outcomes import (
     rejection,
     wanted,
 )
+from streams.state.crdt.superseded import SupersededChange, superseded
 
 BUCKET_COUNT: Final = 64
 
@@ -149,7 +150,7 @@ class PartitionState:
         """
         origin, offset = position[:2]
         is_duplicate = offset < self.vector.get(origin, 0)
-        outcome = tuple.__new__(Outcome, (is_duplicate, [], [], [], []))
+        outcome = tuple.__new__(Outcome, (is_duplicate, [], [], [], [], ()))
         if is_duplicate:
             return outcome
         try:
@@ -163,8 +164,8 @@ class PartitionState:
         self._advance(position)
         if event == SWITCH:
             self.note_switches({origin: offset})
-        self._apply_changes(producer, changes, position, reviewer, outcome)
-        return outcome
+        losers = self._apply_changes(producer, changes, position, reviewer, outcome)
+        return outcome if losers is None else outcome._replace(superseded=losers)
 
     def _apply_changes(
         self,
@@ -173,7 +174,9 @@ class PartitionState:
         position: Position,
         reviewer: Reviewer | None,
         outcome: Outcome,
-    ) -> None:
+    ) -> list[SupersededChange] | None:
+        """Fill the outcome's lists, and return the superseded changes, which are rare."""
+        losers: list[SupersededChange] | None = None
         origin, offset, time_ms, copy = position
         stamp, rules = 0, self.merge_rules(origin, offset)
         for index, change in enumerate(changes):
@@ -196,10 +199,17 @@ class PartitionState:
             if "steps" not in change:
                 is_late = change["change_id"].endswith(LATE)  # its stamp says nothing of delays
                 outcome.stamps.append(pack_stamp(time_ms) if is_late else stamp)
+                may_have_lost = entity is None or entity.has_newer_than(version)
+                if may_have_lost and (
+                    loser := superseded(self.entities[change["entity_id"]], change, version)
+                ):
+                    losers = losers or []
+                    losers.append(loser)
             if entity is not None:
                 outcome.touched.append(entity)
                 at = offset if copy is None else copy
                 entity.note_place(pack_location(at, index, is_copy=copy is not None))
+        return losers
 
     def merge_rules(self, origin: str, offset: float = math.inf) -> int:
         """Return the rules of an origin's record, by default of its next one."""

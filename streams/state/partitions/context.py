@@ -43,6 +43,7 @@ class PartitionContext:
         on_transferred: Called with a partition when a state transfer has become durable.
         detours: Of misplaced changes.
         changes: Changes applied, by origin.
+        superseded: Those of them that have lost by their timestamps, by origin.
         duplicates: Records that came again and were ignored, by origin.
         visible_ms: Produce-to-visible times of other regions' changes.
         surprises: Our changes that merge rules 1 gave an unexpected result.
@@ -59,6 +60,7 @@ class PartitionContext:
     guards: list[ArrivalGuard] = field(default_factory=list)
     detours: Detours = field(default_factory=Detours)
     changes: Counter[str] = field(default_factory=Counter)
+    superseded: Counter[str] = field(default_factory=Counter)
     duplicates: Counter[str] = field(default_factory=Counter)
     visible_ms: Histogram = field(default_factory=Histogram)
     surprises: Surprises = field(default_factory=Surprises)

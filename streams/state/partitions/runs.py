@@ -33,6 +33,7 @@ from schemas.time_marks import mark_kind_in
 from streams import topics
 from streams.state.crdt.outcomes import Outcome, Position, Rejected
 from streams.state.crdt.partition import PartitionState
+from streams.state.crdt.superseded import SupersededChange
 from streams.state.partitions.amender import Amender
 from streams.state.partitions.appender import ReplicaAppender
 from streams.state.partitions.context import PartitionContext
@@ -170,6 +171,8 @@ class RunApplier:
                 self._note_applied(topic, region, applied)
                 self._pause_at_newer_schema(topic, Origin(region, self._partition, offset), record)
                 return len(applied) + 1
+            if outcome.superseded:
+                self._count_superseded(position, outcome.superseded)
             if outcome.rejected and (letters := self._letters_due(topic, record, outcome)):
                 self._note_applied(topic, region, applied)
                 await self._write_dead_letters(topic, region, record, letters, outcome)
@@ -298,6 +301,24 @@ class RunApplier:
         context.changes[region] += len(stamps)
         if region != self._region:
             context.visible_ms.observe(ages_ms(stamps))
+
+    def _count_superseded(self, position: Position, losers: Sequence[SupersededChange]) -> None:
+        """Count the changes of a record that have lost, before later records change the overlay.
+
+        Under merge rules 2, a change whose origin had seen the newer write wins all the same: its
+        amendment writes it again above that. A refused change has a dead letter instead.
+        """
+        if self._lifecycle.phase is Phase.RECOVERING:  # an earlier owner may have counted them
+            return
+        overlay = self._amender.amending.overlay
+        for entity_id, winning_stamp in losers:
+            amendments = overlay.amendments_of_record(position.region, position.offset, entity_id)
+            is_overruled = any(
+                amendment.draft.stamp > winning_stamp or amendment.undo is not None
+                for amendment in amendments
+            )
+            if not is_overruled:
+                self._context.superseded[position.region] += 1
 
     def _advance(self, topic: str, records: Sequence[LogRecord]) -> None:
         self._snapshots.note_applied(topic, records)

@@ -72,6 +72,12 @@ class Overlay:
                 amendments = steps.amendments(self._state.vector.get(origin, 0))
                 yield from (amendment.draft.stamp for amendment in amendments)
 
+    def amendments_of_record(self, origin: str, offset: int, entity_id: str) -> list[Amendment]:
+        """Return an entity's amendments that belong to a record which was just applied."""
+        steps = self.steps_of(entity_id).get(origin)
+        unapplied = [] if steps is None else steps.amendments(offset)
+        return [amendment for amendment in unapplied if amendment.change_offset == offset]
+
     def seen(self, entity: Entity, region: str, scope: Scope) -> Seen:
         """Return what `view` covers, apart from the amendments of our own region."""
         previews = self.steps_of(entity.entity_id)
