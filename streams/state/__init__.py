@@ -16,8 +16,8 @@ the same records have the same entities, and no change is lost, because of these
 6. A manifest's offsets are read before the first bucket, and written after the last is durable.
    Otherwise a recovery skips changes that the buckets lack. `SnapshotStore._write`
 7. No snapshot covers a record whose dead letter, conversion or amendment is not durable. Otherwise
-   a crash loses it. `OwnedPartition._has_pending_writes`, `Converter.settle`, `Amender.flush`,
-   and `Detour.store_backlog` for a misplaced change
+   a crash loses it. `SnapshotTaker`, `Converter.settle`, `Amender.flush`, and
+   `Detour.store_backlog` for a misplaced change
 8. A new owner fences the previous one before it loads the snapshot, and a failed writer is not used
    again. Otherwise a zombie overwrites newer buckets. `PartitionManager.recover`, `Lifecycle.lose`
 9. A tombstone is kept until no region can deliver an older write. Otherwise that write revives the

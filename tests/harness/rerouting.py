@@ -52,7 +52,7 @@ class ReroutingRegion(MemoryRegion):
 
     async def switch_rules(self):
         for owned in self.manager.active.values():
-            await owned.switch_rules()
+            await owned.amender.switch()
         await self.settle()
 
     async def produce(self, partition, value):

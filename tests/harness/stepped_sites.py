@@ -43,17 +43,18 @@ class Site(MemoryRegion):
 
     async def settle(self):
         await self.partition.catch_up()
-        await self.partition.amend()
+        await self.partition.amender.amend()
         await self.partition.catch_up()
 
     async def receive(self, origin, residency=None):
-        start, end = self.partition.cursor(origin.name), origin.cluster.offsets(topics.STATE)[0][1]
+        start = self.partition.replicas.cursor(origin.name)
+        end = origin.cluster.offsets(topics.STATE)[0][1]
         part = RecordRange(0, start, end, origin.cluster.read(topics.STATE, 0, start, end).records)
         (part,), _ = (residency or Residency()).withhold([part], self.name)
         await self.take(origin, part)
 
     async def take(self, origin, part):
-        await self.partition.append_replica(origin.name, part)
+        await self.partition.replicas.append(origin.name, part)
         position, end = (
             self.partition.positions[topics.REPLICA],
             self.cluster.offsets(topics.REPLICA)[0][1],
@@ -70,7 +71,7 @@ class Site(MemoryRegion):
 async def switched_sites():
     sites = [await Site(name).restart() for name in ("ams", "iad")]
     for site in sites:
-        await site.partition.switch_rules()
+        await site.partition.amender.switch()
     await sync(sites)
     yield sites
     for site in sites:

@@ -258,7 +258,7 @@ async def test_a_dump_restores_counters_and_sets_however_often_it_is_loaded(site
     await sync(sites)
 
     for site in (ams, ams, await Site("new").restart()):
-        await site.partition.switch_rules()
+        await site.partition.amender.switch()
         await site.settle()
         async with StateProducer(site.log, region=site.name, name="restore") as producer:
             restorer, (item,) = DumpRestorer(site.log, producer, site.name), read_jsonl([line])
@@ -320,7 +320,7 @@ async def test_the_switch_outlasts_snapshots_but_not_a_replaced_log(sites):
     ams.cluster.recreate(topics.STATE)
     await accept(ams.log, "ams", 0, {})
     assert (await ams.restart()).partition.state.merge_rules("ams") == 1
-    await ams.partition.switch_rules()
+    await ams.partition.amender.switch()
     await ams.produce({"patch": {"/n/x": 1}})
     await ams.settle()
 
@@ -387,7 +387,7 @@ async def test_a_fleet_that_replaces_its_vms_for_a_year_stays_the_same_size(site
         await sync(sites)
         for site in sites:
             for bucket in range(BUCKET_COUNT):
-                site.partition.collect(bucket)
+                site.partition.cleaner.collect(bucket)
         state = sites[0].partition.state
         fields = sum(len(entity.fields) for entity in state.entities.values())
         size_bytes = sum(

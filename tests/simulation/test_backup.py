@@ -42,7 +42,7 @@ class Dumped(MemoryRegion):
         await (
             (await self.restored())
             .get(0)
-            .append_replica(other.name, RecordRange(0, 0, len(records), records))
+            .replicas.append(other.name, RecordRange(0, 0, len(records), records))
         )
 
     async def dump(self):

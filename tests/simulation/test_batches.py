@@ -72,7 +72,7 @@ async def outcome(seed, batch_size):
         "vector": owned.state.vector,
         "positions": dict(owned.positions),
         "pauses": {topic: pause.origin for topic, pause in owned.pauses.items()},
-        "cursors": [owned.cursor(region) for region in ("iad", "sin")],
+        "cursors": [owned.replicas.cursor(region) for region in ("iad", "sin")],
         "last records": dict(owned.last_records),
         "counts": (context.changes, context.duplicates, context.visible_ms.count),
         "letters": [record.key for record in ams.stored(DEADLETTER)],

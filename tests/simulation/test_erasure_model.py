@@ -93,7 +93,7 @@ class ErasingSite(Site):
         seen = [{"region": r, "offset": o} for r, o in self.partition.state.vector.items()]
         await self.produce(change, ANN, hybrid_timestamp=None, seen=seen)
         await self.settle()
-        self.partition.note_progress()  # or a successor would review it again, by the clock
+        self.partition.amender.note_progress()  # or a successor reviews it again, by the clock
 
 
 @contextlib.asynccontextmanager
@@ -102,7 +102,7 @@ async def erasing_sites(rules):
     for name, merge_rules in zip(NAMES, rules, strict=True):
         site = sites[name] = await ErasingSite(name, sites).restart()
         if merge_rules == 2:
-            await site.partition.switch_rules()
+            await site.partition.amender.switch()
     try:
         yield list(sites.values())
     finally:
@@ -120,7 +120,7 @@ async def exchange_all(sites):
 async def pass_time(sites, time_ms):
     for site in sites:
         site.clock.ahead_ms += time_ms
-        await site.partition.mark()
+        await site.partition.log_writer.mark()
 
 
 async def write_in_turn(sites, *writes):
@@ -212,7 +212,7 @@ class Run:
         """Under merge rules 2, whoever replaces an entity removes the adds that they have seen."""
         change = stale_change(self.dice, number)
         is_replacing = "document" in change or site.shown(ANN) is None
-        has_seen = any(site.partition.cursor(name) for name in self.writers)
+        has_seen = any(site.partition.replicas.cursor(name) for name in self.writers)
         if not (
             2 in self.rules and is_replacing and has_seen and {"n", "tags"} & {*(self.model or ())}
         ):

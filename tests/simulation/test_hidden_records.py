@@ -59,7 +59,7 @@ async def test_it_replaces_nothing_that_came_later(sites, hidden, later, expecte
     await write_abroad(sites, later)
     assert ams.shown("vm") == iad.shown("vm")
 
-    ams.partition.note_progress()
+    ams.partition.amender.note_progress()
     await ams.partition.snapshot()
     if new_owner == "meanwhile":
         await ams.restart()

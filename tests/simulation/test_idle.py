@@ -17,8 +17,8 @@ from streams import topics
 from streams.consensus.agent import GroupAgent
 from streams.consensus.io.topic import TopicLog, prepare_topics
 from streams.consensus.member import HEARTBEAT_MS, SILENCE_MS, Member
+from streams.state.partitions.cleaner import PartitionCleaner
 from streams.state.partitions.maintenance import EXPIRY_S
-from streams.state.partitions.partition import OwnedPartition
 from streams.state.queries.search import FREE_S, Search
 from tests.harness.memory_region import MemoryRegion, in_background, new_cluster
 
@@ -63,7 +63,7 @@ async def test_one_question_checks_the_logs_of_all_partitions(region, calls_of):
 
 
 async def test_a_partition_without_deadlines_expires_only_when_its_log_advances(region, calls_of):
-    maintenance, expiries = region.manager.maintenance, calls_of(OwnedPartition, "expire")
+    maintenance, expiries = region.manager.maintenance, calls_of(PartitionCleaner, "expire")
     for marks in (1, 2):
         await asyncio.sleep(2)
         await maintenance.mark_time()

@@ -8,7 +8,7 @@ async def pass_time(site, duration_ms):
     site.clock.ahead_ms += duration_ms
     await site.append(MARK)
     await site.settle()
-    await site.partition.expire()
+    await site.partition.cleaner.expire()
 
 
 async def test_listeners_learn_that_an_expired_entity_is_unheard_again():

@@ -27,7 +27,7 @@ async def regions():
     for region in regions:
         await region.restart()
         for partition in region.manager.active.values():
-            await partition.switch_rules()
+            await partition.amender.switch()
         await region.fold()
     yield regions
     for region in regions:
@@ -57,7 +57,7 @@ async def add_one(origin, peer, numbers):
         await produce(origin, number, add={"/n": 1})
         records = origin.stored(STATE, number)
         shipped = RecordRange(number, 0, records[-1].offset + 1, records)
-        await peer.manager.get(number).append_replica(origin.name, shipped)
+        await peer.manager.get(number).replicas.append(origin.name, shipped)
     fetched_s = time.monotonic()
     await asyncio.sleep(0.001)
     for number in numbers:
@@ -84,7 +84,7 @@ async def test_a_write_between_two_fetches_does_not_reset_the_later_add(regions,
 
     partition = iad.manager.get(1)
     await partition.catch_up()
-    await partition.amend()
+    await partition.amender.amend()
     await partition.catch_up()
     assert iad.shown(VMS[1]) == {"n": 101}
 

@@ -108,11 +108,11 @@ async def test_a_fenced_partition_is_dropped_at_once_and_taken_back(
     with pytest.raises(Exception, match="another node took over"):
         await site.manager.get(1).snapshot()
     with pytest.raises(PartitionNotHeldError):
-        await site.manager.get(1).append_replica("iad", incoming(1, 0))
+        await site.manager.get(1).replicas.append("iad", incoming(1, 0))
     await until(lambda: len(site.moves) == 3, WAIT_S, "to have it back")
 
     assert site.moves == [[0, 1], [0], [0, 1]]
-    assert await site.manager.get(1).append_replica("iad", incoming(1, 0)) == 1
+    assert await site.manager.get(1).replicas.append("iad", incoming(1, 0)) == 1
 
 
 async def test_the_trouble_of_a_partition_leaves_with_it(site):
@@ -229,7 +229,7 @@ async def test_handing_over_leaves_a_snapshot_and_carries_nothing_any_more(
 ) -> None:
     site.manager.assign({0, 1})
     await until_holds(site, 0, 1)
-    await site.manager.get(1).append_replica("iad", incoming(1, 0))
+    await site.manager.get(1).replicas.append("iad", incoming(1, 0))
     (record,) = cluster.read(topics.REPLICA, 1, 0, 1).records
     await site.manager.apply(topics.REPLICA, 1, [record])
     await site.manager.hand_over()

@@ -56,7 +56,7 @@ async def ship(origin, peer, end=None, entity="vm"):
     """Let a peer apply record by record what a link sends, and return each document shown."""
     await origin.settle()
     end = end or origin.stored(topics.STATE)[-1].offset + 1
-    cursor = peer.partition.cursor(origin.name)
+    cursor = peer.partition.replicas.cursor(origin.name)
     tail = ReviewedTail(origin.log, {0: cursor}, lambda _: origin.partition.reviewed, Progress())
     documents = []
     async with contextlib.aclosing(tail.follow()) as fetches:
@@ -85,7 +85,7 @@ async def pass_time(site, duration_ms):
     site.clock.ahead_ms += duration_ms
     await site.append(MARK)
     await site.settle()
-    await site.partition.expire()
+    await site.partition.cleaner.expire()
 
 
 async def collect_without_peers(site):
@@ -94,7 +94,7 @@ async def collect_without_peers(site):
     for _ in range(3):
         await pass_time(site, 30 * DAY_MS)
         for bucket in range(BUCKET_COUNT):
-            site.partition.collect(bucket)
+            site.partition.cleaner.collect(bucket)
         await site.settle()
     await site.partition.snapshot()
     return [*site.partition.state.entities, *stored_previews(site)]
@@ -135,7 +135,7 @@ async def test_the_preview_of_an_evicted_region_revives_nothing(sites):
     await iad.append(MARK)
     await iad.settle()
     for bucket in range(BUCKET_COUNT):
-        iad.partition.collect(bucket)
+        iad.partition.cleaner.collect(bucket)
     await iad.produce({"patch": {"/new": 1}})
     await iad.settle()
 
@@ -168,7 +168,7 @@ async def test_a_preview_goes_whose_change_an_evicted_region_never_sent(sites):
     ams, iad = sites
     await write(ams, {"patch": {"/disks/-": "personal"}})
     change, amendment = ams.stored(topics.STATE)[-2:]
-    cursor = iad.partition.cursor("ams")
+    cursor = iad.partition.replicas.cursor("ams")
     await iad.take(ams, RecordRange(0, cursor, cursor, [as_preview(amendment, change.offset)]))
 
     assert await collect_without_peers(iad) == ["vm"]
@@ -426,7 +426,7 @@ async def test_a_member_that_has_not_arrived_is_not_taken_for_discarded(sites):
     await write(ams, {"insert": {"/keys": ["alice"]}})
     await sync(sites)
     sin = await Site("sin").restart()
-    await sin.partition.switch_rules()
+    await sin.partition.amender.switch()
     await write(sin, {"insert": {"/keys": ["bob"]}})
     await ship(sin, ams)
     await write(iad, {"insert": {"/keys": ["carol"]}})
@@ -536,7 +536,7 @@ async def test_a_previewed_value_that_a_third_region_has_replaced_is_not_written
     ams, iad = sites
     sin = await Site("sin").restart()
     await lose_origin_after({"patch": {"/disks/-": 1}}, iad, ams)
-    await sin.partition.switch_rules()
+    await sin.partition.amender.switch()
     sin.clock.ahead_ms += 1_000
     await sin.produce({"patch": {"/disks": [2]}})
     await ship(sin, ams)
@@ -556,10 +556,10 @@ async def test_a_preview_from_a_snapshot_still_saves_a_concurrent_write(sites):
     await ams.produce({"patch": {"/power": "broken"} | IMPOSSIBLE})
     await ams.settle()
     change, amendment = ams.stored(topics.STATE)[-2:]
-    cursor = iad.partition.cursor("ams")
+    cursor = iad.partition.replicas.cursor("ams")
     await iad.take(ams, RecordRange(0, cursor, cursor, [as_preview(amendment, change.offset)]))
     await iad.partition.snapshot()
-    await iad.partition.append_replica("ams", RecordRange(0, cursor, change.offset + 1, [change]))
+    await iad.partition.replicas.append("ams", RecordRange(0, cursor, change.offset + 1, [change]))
     await iad.restart()
 
     assert (await sync(sites))["power"] == "off"
@@ -573,7 +573,7 @@ async def test_a_member_is_discarded_again_after_a_previewed_discard_was_replace
         iad.clock.ahead_ms += 5
         await iad.produce(change)
         await iad.settle()
-        await iad.partition.amend()  # which leaves only the preview in the overlay
+        await iad.partition.amender.amend()  # which leaves only the preview in the overlay
 
     assert iad.shown("vm") == await sync(sites) == {"tags": []}
 

@@ -224,7 +224,7 @@ async def test_the_remedy_keeps_the_writes_of_both_histories_once(merge_rules):
     await line.start("a", "b", "c")
     await line.sleep(2)
     for name in "abc" if merge_rules == 2 else "":
-        await line[name].node.manager.get(0).switch_rules()
+        await line[name].node.manager.get(0).amender.switch()
     settings, text = ProducerSettings(diff_bytes=1 << 20), "x" * 2_000
     async with StateProducer(*logs(line, "a"), name="service", settings=settings) as producer:
         await (await producer.put("vm/2", {"text": text, "v": 1}))

@@ -41,7 +41,7 @@ async def test_a_last_snapshot_has_what_one_under_way_had_taken_and_never_wrote(
 
 async def test_small_buckets_share_a_transaction():
     cluster, manager = await changed()
-    writer = manager.get(1)._writer
+    writer = manager.get(1)._core.writer
     writer.append = AsyncMock(wraps=writer.append)
 
     assert await manager.get(1).snapshot() > 20
@@ -56,13 +56,13 @@ async def test_buckets_share_a_transaction_unless_they_are_slow_to_encode(
     _, manager = await changed()
     owned = manager.get(1)
     owned.state.dirty.intersection_update(sorted(owned.state.dirty)[:20])
-    owned._writer.append = AsyncMock(wraps=owned._writer.append)
+    owned._core.writer.append = AsyncMock(wraps=owned._core.writer.append)
     monkeypatch.setattr(store, "encode_bucket", lambda *_, **__: [bytes(20_000)])
     clock = SimpleNamespace(thread_time=itertools.count(step=encoding_s).__next__)
     monkeypatch.setattr(store, "time", clock, raising=False)
 
     assert await owned.snapshot() == 21
-    assert owned._writer.append.await_count == transaction_count
+    assert owned._core.writer.append.await_count == transaction_count
 
 
 async def test_a_bucket_that_shrank_at_the_same_vector_is_restored_beside_its_old_chunks():
@@ -70,7 +70,7 @@ async def test_a_bucket_that_shrank_at_the_same_vector_is_restored_beside_its_ol
     with small_limits():
         cluster, manager = await changed()
         await manager.get(1).snapshot()
-        state, writer = manager.view.store.partitions[1], manager.get(1)._writer
+        state, writer = manager.view.store.partitions[1], manager.get(1)._core.writer
         bucket = partition.bucket_of(ENTITIES[0])
         kept, *collected = (name for name in ENTITIES if partition.bucket_of(name) == bucket)
         assert len(manager.get(1)._snapshots._chunks[bucket]) > 1
@@ -106,7 +106,7 @@ async def recovered(cluster: MemoryCluster) -> DrivenManager:
 
 def hold_the_first_append(manager: DrivenManager) -> asyncio.Event:
     """Let the writer's next append wait for ever; the event says that it does."""
-    writer = manager.get(1)._writer
+    writer = manager.get(1)._core.writer
     append = writer.append
     is_writing = asyncio.Event()
 

@@ -1,5 +1,6 @@
 """Lets a coroutine that yields after every item work through several in one turn of the loop."""
 
+import asyncio
 import time
 import types
 from collections.abc import Callable, Coroutine, Generator
@@ -36,6 +37,11 @@ def in_time_slices(work: Coroutine[Any, Any, _T]) -> Generator[Any, None, _T]:
         resumed_s = time.monotonic()
         others_s = resumed_s - yielded_s if awaited is None else 0.0
         deadline_s = resumed_s + slice_after(others_s)
+
+
+async def next_turn() -> None:
+    """Let the other tasks run."""
+    await asyncio.sleep(0)
 
 
 def slice_after(others_s: float) -> float:

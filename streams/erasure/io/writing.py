@@ -31,7 +31,7 @@ class ScrubWriter:
     async def prepare(self) -> None:
         """Learn the broker's time."""
         if not self._clock.is_fresh:
-            await self._owned.mark()
+            await self._owned.log_writer.mark()
 
     def now_ms(self) -> int:
         """Return a time that the broker's clock has reached."""
@@ -40,24 +40,24 @@ class ScrubWriter:
     def lowest_stamp(self, wanted_ms: int = 0) -> int:
         """Return a stamp from before `wanted_ms`, or the nearest that the log accepts."""
         now_ms = self.now_ms()
-        oldest_ms = 0 if self._owned.is_reviewed else now_ms - AGE_MS_MAX + _AGE_MARGIN_MS
+        oldest_ms = 0 if self._owned.amender.is_on else now_ms - AGE_MS_MAX + _AGE_MARGIN_MS
         return pack_stamp(max(oldest_ms, min(wanted_ms, now_ms) - 1, 0))
 
     async def write(self, plans: Sequence[Scrub], orphans: Collection[str] = ()) -> bool:
         """Store plans that were made since the last `await`; tell whether that took a record."""
-        if self._owned.is_reviewed:
+        if self._owned.amender.is_on:
             drafts = [
                 (plan.entity.entity_id, draft)
                 for plan in plans
                 for draft in as_amendments(plan, self._region)
             ]
             if drafts:
-                await self._owned.append_amendments(drafts)
+                await self._owned.amender.append_drafts(drafts)
             return bool(drafts)
         changes = [change for plan in plans for change in as_changes(plan, self._region, orphans)]
         if changes:
             await self._wait_for(max(change["hybrid_timestamp"] or 0 for change in changes))
-            await self._owned.append_fenced(
+            await self._owned.log_writer.append_fenced(
                 [
                     NewRecord(change["entity_id"].encode(), encode_event("StateChange", {**change}))
                     for change in changes

@@ -51,11 +51,11 @@ class EntityOutput:
     @property
     def note(self) -> MergedNote:
         """See `Output`."""
-        return self._owned.merged_note
+        return self._owned.notes.merged
 
     async def store_note(self, note: MergedNote) -> None:
         """See `Output`."""
-        await self._owned.note_merged(note)
+        await self._owned.notes.store_merged(note)
 
     async def begin(self) -> None:
         """See `Output`."""

@@ -345,7 +345,7 @@ class MergedPublisher:
             await self.output.confirm()
             await self._save_repairs()
             if records := self._take_records(entity_ids):
-                await self.owned.store_verdicts()  # a successor might review differently
+                await self.owned.amender.store_verdicts()  # a successor might review differently
                 append = Append(*self._tp, records, topic_id=self._topic_id)
                 if offsets := await self._shared.transactions.append_once(writer, append):
                     self._note_written(offsets)

@@ -8,7 +8,7 @@ letters of the refused changes are durable. A new owner reviews only what follow
 import asyncio
 import weakref
 from collections import OrderedDict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -35,6 +35,7 @@ from streams.state.records.conversion import original_offset
 from streams.state.records.dead_letters import Place
 from streams.state.records.previews import Reviewed, reviewed_header
 from streams.state.rules.amending import Amending, Refusal
+from streams.state.rules.steps import Draft
 from streams.state.rules.unapplied import Amendment
 from streams.state.snapshots.format import ReviewNote
 from streams.state.snapshots.store import SnapshotStore
@@ -192,6 +193,24 @@ class Amender:
         """
         if self.is_on:
             await _finished(self._start())
+
+    async def amend(self) -> int:
+        """Write the amendments of all that is applied, and return the offset after the last."""
+        if self.amending.has_unapplied:
+            await self.flush()
+        return self.written_end
+
+    async def append_drafts(self, drafts: Iterable[tuple[str, Draft]]) -> None:
+        """Store amendments that no review has made, by entity id. Readers see them at once."""
+        self._lifecycle.require_active()
+        for entity_id, draft in drafts:
+            self.amending.queue(entity_id, draft)
+        await self.flush()
+
+    def note_progress(self) -> None:
+        """Start storing how far our log has been reviewed, if that has changed."""
+        self.amending.forget_applied()
+        self.start_write()
 
     async def store_verdicts(self) -> None:
         """As `flush`, but without a transaction of its own if those under way will do."""

@@ -42,7 +42,12 @@ class ReplicaAppender:
         self._cursors[origin.region] = max(self._cursors.get(origin.region, 0), origin.offset + 1)
 
     async def append(self, origin: str, part: RecordRange) -> int:
-        """Append the records from the cursor on, and return their number."""
+        """Append the records from the cursor on, and return their number.
+
+        Raises:
+            BadUnitError: The range begins after the cursor.
+            PartitionNotHeldError: The partition is no longer active.
+        """
         async with self._locks[origin]:
             self._lifecycle.require_active()
             cursor, gap = self.cursor(origin), self._gaps.get(origin)

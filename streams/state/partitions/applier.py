@@ -54,6 +54,7 @@ class RecordApplier:
     Attributes:
         positions: The next offset to apply, by topic.
         pauses: The topics of which nothing is applied now, and why.
+        hidden: The records of our log that are appended, but cannot be reviewed yet.
     """
 
     def __init__(
@@ -66,6 +67,7 @@ class RecordApplier:
     ) -> None:
         self.positions = runs.positions
         self.pauses = runs.pauses
+        self.hidden = runs.hidden
         self._context = context
         self._region = context.view.region
         self._state = state
@@ -252,7 +254,7 @@ class RecordApplier:
                 readable_end = await log_ends.after(self._partition, fetched_s)
                 await self.catch_up(readable_end)
             # An open transaction may hide the rest. Its reviews must not see these copies either.
-            self._runs.hidden.note_high_watermark(high_watermark)
+            self.hidden.note_high_watermark(high_watermark)
         except LogError as error:  # our log has no leader, so it takes no changes either
             log.warning("partition.unordered", partition=self._partition, error=str(error))
 

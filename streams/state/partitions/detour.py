@@ -18,9 +18,9 @@ import math
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
-from connectors.log import Append, AtomicWriter, LogRecord, NewRecord
+from connectors.log import Append, LogRecord, NewRecord
 from connectors.records import records_until
 from connectors.retries import Retries
 from schemas.changes import StateChange, is_withheld
@@ -35,10 +35,9 @@ from schemas.log_trouble import RetentionOverrunError
 from schemas.partitioning import partition_of
 from schemas.safe_text import safe_text
 from streams.state.crdt.outcomes import as_batch, changes_of
-from streams.state.crdt.partition import PartitionState
-from streams.state.partitions.context import PartitionContext
+from streams.state.partitions.core import PartitionCore
 from streams.state.partitions.detour_history import SeenEnds, lettered_changes, resent_end
-from streams.state.partitions.lifecycle import Lifecycle, Phase
+from streams.state.partitions.lifecycle import Phase
 from streams.state.partitions.oversized import append_or_dead_letter
 from streams.state.records.dead_letters import Place
 from streams.state.records.rerouting import (
@@ -49,7 +48,7 @@ from streams.state.records.rerouting import (
     in_log_order,
     rerouted,
 )
-from streams.state.snapshots.store import DETOUR_NOTE, SnapshotStore
+from streams.state.snapshots.store import DETOUR_NOTE
 from streams.topics import SHIPPED_BYTES_MAX, STATE
 
 ROUND_BYTES: Final = 256 << 10  # of the log, for one transaction
@@ -60,21 +59,11 @@ Decode = Callable[[LogRecord], Awaitable[tuple[str, Iterable[StateChange]]]]
 """Returns a record's producer and changes; raises `EventError` or `SchemaRegistryError`."""
 
 
-class Ownership(NamedTuple):
-    """The parts of the owned partition that writes for a detour, and stores its notes."""
-
-    context: PartitionContext
-    state: PartitionState
-    lifecycle: Lifecycle
-    snapshots: SnapshotStore
-    writer: AtomicWriter
-
-
 class Detour:
     """Reroutes the changes of one partition, for as long as one writer is ours.
 
     Args:
-        ownership: Of that partition; for a surplus one, of any that is in use.
+        core: Of that partition; for a surplus one, of any that is in use.
         source: Its number.
         decode: Only for a surplus partition, whose records nobody applies or converts.
 
@@ -82,8 +71,8 @@ class Detour:
         next_offset: The misplaced changes before it have their copies or dead letters.
     """
 
-    def __init__(self, ownership: Ownership, source: int, decode: Decode | None = None) -> None:
-        self._context, self._state, self._lifecycle, self._snapshots, self._writer = ownership
+    def __init__(self, core: PartitionCore, source: int, decode: Decode | None = None) -> None:
+        self._context, self._state, self._lifecycle, self._snapshots, self._writer = core
         self._log = self._context.log
         self._region = self._context.view.region
         self._source = source

@@ -54,7 +54,7 @@ class Maintenance:
 
     async def expire(self) -> None:
         """Hide overdue entities. A mark goes first, without which they would only be unheard."""
-        awaiting = [one for one in self._manager.active.values() if not one.is_expiry_idle]
+        awaiting = [one for one in self._manager.active.values() if not one.cleaner.is_expiry_idle]
         due = [partition for partition in awaiting if self._has_unmarked_deadline(partition)]
         if due:
             await self._mark(due)
@@ -63,7 +63,7 @@ class Maintenance:
                 lambda: not any(map(self._has_unmarked_deadline, marked)), EXPIRY_S
             )
         for partition in awaiting:
-            await partition.expire()
+            await partition.cleaner.expire()
         await self._compress()
 
     async def close(self) -> None:
@@ -88,7 +88,7 @@ class Maintenance:
         return (
             staleness.age_s(partition.number, region) * 1_000 >= MARK_MS
             or not clock.is_fresh
-            or partition.has_unmarked_reviews
+            or partition.log_writer.has_unmarked_reviews
             or availability is None
             or abs(clock.now().earliest_ms - (availability.marked_ms or 0)) >= BUSY_MARK_MS
         )
@@ -126,7 +126,7 @@ class Maintenance:
 
     async def _append_mark(self, partition: OwnedPartition) -> None:
         try:
-            await partition.mark()
+            await partition.log_writer.mark()
         except LogError as error:
             self._mark_errors[partition.number] = error
         else:
@@ -142,27 +142,27 @@ class Maintenance:
             # While some broker's clock is ahead, `heard_ms` claims more than was applied.
             heard_ms = partition.state.heard_ms
             if all(has_reached(number, region, heard_ms.get(region, 0)) for region in members):
-                partition.collect(self._bucket)
+                partition.cleaner.collect(self._bucket)
         turns = min(NOTE_TURNS_MAX, math.ceil(len(partitions) / NOTES_AT_ONCE))
         for index, partition in enumerate(partitions.values()):
             if (index + self._bucket) % turns == 0:
-                partition.note_progress()
+                partition.amender.note_progress()
 
     async def watch_logs(self) -> None:
         """Stop partitions whose logs were recreated, truncated or rewritten; sweep added ones."""
         active = self._manager.active
         positions = {number: dict(owned.positions) for number, owned in active.items()}
-        applied_ends = {number: owned.applied_ends() for number, owned in active.items()}
+        applied_ends = {number: owned.checks.applied_ends() for number, owned in active.items()}
         topic_ids = await self._log.topic_ids(APPLIED)
         bounds = await self._log.partition_offsets([*itertools.product(APPLIED, active)])
         for number, partition in active.items():
             ends = _known_ends(bounds, number)
             comparable = {topic: positions[number][topic] for topic in ends}
-            await partition.check_logs(topic_ids, ends, comparable)
+            await partition.checks.check_ends(topic_ids, ends, comparable)
         for number, partition in active.items():
             if partition.phase is Phase.ACTIVE:
                 with contextlib.suppress(OpenTransactionError):  # a check after its end decides
-                    await partition.check_applied(Observation(applied_ends[number], bounds))
+                    await partition.checks.check_applied(Observation(applied_ends[number], bounds))
         await self._surplus.sweep(await self._log.end_offsets(STATE), topic_ids[STATE])
 
 

@@ -203,7 +203,11 @@ class PartitionManager:
     @property
     def detours(self) -> dict[int, Detour]:
         """Of all partitions of `dwcp.state` that this node reads, also the added ones."""
-        return {n: detour for owned in self.active.values() for n, detour in owned.detours.items()}
+        return {
+            number: detour
+            for owned in self.active.values()
+            for number, detour in owned.detours.by_partition.items()
+        }
 
     @property
     def to_snapshot(self) -> dict[int, OwnedPartition]:
@@ -251,7 +255,7 @@ class PartitionManager:
 
     def cursors(self, origin: str) -> dict[int, int]:
         """Return the next offset wanted of an origin's log, for each active partition."""
-        return {number: partition.cursor(origin) for number, partition in self.active.items()}
+        return {number: owned.replicas.cursor(origin) for number, owned in self.active.items()}
 
     def add_transfer_listener(self, listener: Callable[[int], None]) -> None:
         """Call a function with each partition whose state transfer has become durable."""

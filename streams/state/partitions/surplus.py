@@ -18,8 +18,9 @@ from schemas.log_trouble import PartitionCountChangedError
 from schemas.registry import encode_event
 from schemas.state_records import changes_of
 from streams.settings_topic import save_settings
+from streams.state.partitions.detour_set import SURPLUS_OWNER
 from streams.state.partitions.manager import PartitionManager
-from streams.state.partitions.partition import SURPLUS_OWNER, OwnedPartition
+from streams.state.partitions.partition import OwnedPartition
 from streams.state.records.dead_letters import read_dead_letter
 from streams.state.records.schema_ids import read_original
 from streams.topics import DEADLETTER, STATE
@@ -80,13 +81,13 @@ class SurplusPartitions:
     ) -> list[int]:
         """Return the partitions whose changes wait until all nodes are upgraded."""
         offsets = await self._stored_offsets(ends, topic_id)
-        if not self._context.detours.is_agreed and not owned.surplus_detours:
+        if not self._context.detours.is_agreed and not owned.detours.surplus:
             return [number for number, offset in offsets.items() if offset < ends[number]]
-        for number in offsets.keys() - owned.surplus_detours.keys():
-            owned.follow_surplus(number, range(offsets[number], ends[number]), self._decode)
+        for number in offsets.keys() - owned.detours.surplus.keys():
+            owned.detours.follow_surplus(number, range(offsets[number], ends[number]), self._decode)
         progress = {
             f"{PREFIX}{number}": {"topic_id": topic_id, "offset": detour.next_offset}
-            for number, detour in owned.surplus_detours.items()
+            for number, detour in owned.detours.surplus.items()
             if detour.next_offset > offsets[number]
         }
         if progress:

@@ -125,8 +125,8 @@ class StateGiver:
         share = Share(book, terms, book.region, self._peer, order.selection)
         label, chunks = pack(owned.state, order.buckets, terms, share)
         units = [encode_unit(partition, LABEL, encode_message(label))]
-        amendments = owned.previews.of_buckets(label.buckets)
-        await owned.store_verdicts()  # which gives ours their offsets
+        amendments = owned.amender.previews.of_buckets(label.buckets)
+        await owned.amender.store_verdicts()  # which gives ours their offsets
         for origin, amendment in amendments:
             if share.gives_amendment(origin, event := amendment.encode()):
                 packed = PackedPreview(amendment.change_offset, amendment.undo, event).encode()

@@ -106,7 +106,7 @@ class Appender:
         assert partition is not None, "only an owner decides them"
         records = [record for part in parts for record in part.records]
         try:
-            offsets = await partition.append_fenced(records)
+            offsets = await partition.log_writer.append_fenced(records)
         except DwcpError as error:
             is_too_large = isinstance(error, RecordTooLargeError)
             if is_too_large and len(parts) > 1:  # nothing is stored, and the others must not suffer
@@ -198,7 +198,7 @@ def _enter_verdicts(part: Part, partition: OwnedPartition, *, is_known: bool) ->
             continue
         if not is_known:
             outcomes[index] = Failed(OutcomeUnknownError(_NOT_REVIEWED))
-        elif refusal := partition.refusal(place.offset, place.change_index):
+        elif refusal := partition.amender.refusal(place.offset, place.change_index):
             outcomes[index] = Failed(refusal)
 
 

@@ -149,13 +149,13 @@ class Decider:
                 decision.effective[index] = self._with_seen(written, change, partition)
             if change.is_patch and trial.amendment_bytes:
                 decision.amendment_bytes[entity_id] = trial.amendment_bytes
-            if partition.is_reviewed and (change.is_patch or trial.amendment_bytes):
+            if partition.amender.is_on and (change.is_patch or trial.amendment_bytes):
                 decision.awaited.add(partition)
 
     def _require_token(self, change: Change, partition: OwnedPartition) -> None:
         """Under merge rules 2, no condition or refusal rests on less than the writer has seen."""
         origin = change.lacking_origin(self._view.region, partition.state.vector)
-        if origin and partition.is_reviewed:
+        if origin and partition.amender.is_on:
             raise unmet_token_error(self._view, origin, partition.number)
 
     def _widen_tokens(self, effective: dict[int, Written]) -> None:

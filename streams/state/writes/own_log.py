@@ -63,7 +63,7 @@ class OwnLog:
 
         Under merge rules 1 a write goes on behind an open transaction, with what can be read.
         """
-        if not partition.is_reviewed:
+        if not partition.amender.is_on:
             with contextlib.suppress(DwcpError):
                 async with self._briefly(partition):
                     end = await self._log_ends.after(partition.number, time.monotonic())
@@ -132,10 +132,10 @@ class OwnLog:
             async with self._briefly(partition):
                 if not partition.has_applied(offset):
                     await self.require_applied(partition, offset)
-                await partition.store_verdicts()
+                await partition.amender.store_verdicts()
         except DwcpError:
             return None
-        return max(offset + 1, partition.written_end)
+        return max(offset + 1, partition.amender.written_end)
 
     def _unapplied_in(self, partition: OwnedPartition) -> _Offsets:
         if (offsets := self._stored.get(partition)) is None:

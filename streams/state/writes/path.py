@@ -117,7 +117,7 @@ class WritePath:
         except ConflictError:
             # Only under merge rules 2 has catching up applied all that the writer may have seen.
             unapplied = self._log.unapplied(decider.owned, patches, is_alone=True)
-            if all(partition.is_reviewed for partition in unapplied):
+            if all(partition.amender.is_on for partition in unapplied):
                 raise
             return None
         return None if decision.is_translated or self._growth.may_overflow(decision) else decision
@@ -140,7 +140,7 @@ class WritePath:
 
 def _takes_from_unknown(patch: Change, owned: Mapping[int, OwnedPartition]) -> bool:
     partition = owned.get(patch.partition)
-    if partition is None or partition.is_reviewed or not patch.only_takes_away:
+    if partition is None or partition.amender.is_on or not patch.only_takes_away:
         return False
     entity = partition.entity(patch.entity_id)
     return entity.version is None and not entity.exists
@@ -153,7 +153,7 @@ def _indispensable(
     return {
         partition: offset
         for partition, offset in offsets.items()
-        if (is_alone or partition.is_reviewed) and not partition.has_applied(offset)
+        if (is_alone or partition.amender.is_on) and not partition.has_applied(offset)
     }
 
 

@@ -163,7 +163,7 @@ GUARDS: Final = {
     Mutant(
         "a round publishes before its verdicts are durable",
         "streams.state.merged.publisher:MergedPublisher._write_round",
-        "await self.owned.store_verdicts()",
+        "await self.owned.amender.store_verdicts()",
         "pass",
     ): GuardTest(_ROUNDS, "test_a_partition_whose_verdicts_are_not_durable_is_published_later"),
     Mutant(
@@ -294,8 +294,8 @@ GUARDS: Final = {
     ),
     Mutant(  # found in the real code
         "a manifest covers a dead letter under way",
-        "streams.state.partitions.partition:OwnedPartition.snapshot",
-        "or must_wait():",
+        "streams.state.partitions.snapshot_taker:SnapshotTaker.take",
+        "or self._has_pending_writes():",
         "or False:",
     ): GuardTest(
         "simulation/test_partition_manager.py",

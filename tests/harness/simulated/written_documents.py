@@ -274,8 +274,8 @@ async def sweep(federation, name):
     """Collect all buckets at once, which takes a node a minute."""
     await federation.sleep(3)
     for bucket in range(BUCKET_COUNT):
-        federation[name].node.manager.get(0).collect(bucket)
-    await federation[name].node.manager.get(0).amend()
+        federation[name].node.manager.get(0).cleaner.collect(bucket)
+    await federation[name].node.manager.get(0).amender.amend()
     await federation.sleep(1)
 
 

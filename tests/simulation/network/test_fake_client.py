@@ -12,7 +12,7 @@ from tests.harness.random_changes import any_change, any_value
 @pytest.fixture(params=[1, 2])
 async def clients(request, node):
     for partition in node.manager.active.values() if request.param == 2 else ():
-        await partition.switch_rules()
+        await partition.amender.switch()
     async with Client(node.url) as real:
         yield real, FakeClient(merge_rules=request.param)
 

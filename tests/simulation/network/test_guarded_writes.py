@@ -11,7 +11,7 @@ from schemas.errors import NodeError, OutcomeUnknownError
 from schemas.field_writes import add_to_field
 from streams import topics
 from streams.state.admin.offset_reset import accept
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.log_writer import OwnLogWriter
 from streams.state.snapshots import receipts
 from streams.state.writes import posted
 from tests.harness.asking import increment
@@ -37,14 +37,14 @@ async def region(request):
 
 def before_next_append(monkeypatch, action):
     """Let something happen between an owner's decision and its append."""
-    append = OwnedPartition.append_fenced
+    append = OwnLogWriter.append_fenced
 
-    async def delayed(partition, records):
-        monkeypatch.setattr(OwnedPartition, "append_fenced", append)
+    async def delayed(log_writer, records):
+        monkeypatch.setattr(OwnLogWriter, "append_fenced", append)
         await action()
-        return await append(partition, records)
+        return await append(log_writer, records)
 
-    monkeypatch.setattr(OwnedPartition, "append_fenced", delayed)
+    monkeypatch.setattr(OwnLogWriter, "append_fenced", delayed)
 
 
 async def unchanged(node, entity="e"):
@@ -156,7 +156,7 @@ async def test_a_write_that_kafka_has_lost_is_stored_by_its_repeat():
         node = region.owner(partition := region.partition_of("e"))
         await node.manager.get(partition).snapshot()
         _, first = await node.post("/state", add(), KEY)
-        node.manager.get(partition).note_progress()  # stores the receipt
+        node.manager.get(partition).amender.note_progress()  # stores the receipt
         await asyncio.sleep(0.1)
         region.kill()
     region.cluster.cut_end(topics.STATE, partition, first["stored"][0]["offset"])
@@ -231,11 +231,11 @@ async def test_a_plain_write_does_not_slip_between_a_check_and_its_append(region
 async def test_retrying_clients_count_exactly_through_moves_and_lost_answers(
     region, monkeypatch, seed
 ):
-    dice, append = random.Random(seed), OwnedPartition.append_fenced
+    dice, append = random.Random(seed), OwnLogWriter.append_fenced
 
-    async def unreliably(partition, records):
+    async def unreliably(log_writer, records):
         await asyncio.sleep(dice.random() / 5)
-        offsets = await append(partition, records)
+        offsets = await append(log_writer, records)
         if dice.random() < 0.2:
             raise OutcomeUnknownError("the answer was lost")
         return offsets
@@ -250,7 +250,7 @@ async def test_retrying_clients_count_exactly_through_moves_and_lost_answers(
             await write_changes(node.url, list(map(add, NAMES)), NodeAccess())
             await increment(node.url, "register")
 
-    monkeypatch.setattr(OwnedPartition, "append_fenced", unreliably)
+    monkeypatch.setattr(OwnLogWriter, "append_fenced", unreliably)
     await region.produce(put("register", {"n": 0}))
     async with in_background(move()):
         await asyncio.gather(*map(client, region.nodes * 2))

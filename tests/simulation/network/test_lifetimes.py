@@ -116,7 +116,7 @@ async def test_an_expired_entity_stays_compressed_until_a_heartbeat_restores_it(
             await asyncio.sleep(2)
             owned = region.owner(partition).manager.active[partition]
             entity = owned.entity("h")
-            owned.collect(entity.bucket)
+            owned.cleaner.collect(entity.bucket)
             assert await region.nodes[0].lines("/state?where=/vms=2") == []
             assert len(await region.nodes[0].lines("/state?expired=true")) == 1
             assert (entity.rehashed(), entity.is_compressed) == (owned.state.fingerprint, True)

@@ -74,7 +74,7 @@ class Sender(World):
             record = NewRecord(None, self.dice.randbytes(min(50_000, size_bytes - start)))
             (offset,) = await self.ams.open_log().append(topics.STATE, 0, [record])
         partition = self.iad.node.manager.get(0)
-        await until(lambda: partition.cursor("ams") > offset, 60, "the records")
+        await until(lambda: partition.replicas.cursor("ams") > offset, 60, "the records")
 
     def ask(self, question=NOW):
         return self.ams.node.spawn(self.capacities.ask("iad", question))

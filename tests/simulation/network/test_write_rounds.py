@@ -11,7 +11,7 @@ import pytest
 from schemas.clocks import pack_stamp
 from schemas.registry import decode_event
 from streams import topics
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.log_writer import OwnLogWriter
 from streams.state.writes import rounds
 from streams.state.writes.gathering import Gathering
 from streams.state.writes.path import WritePath
@@ -40,13 +40,13 @@ async def node():
 @pytest.fixture
 def appends(monkeypatch):
     """The number of records in each fenced append."""
-    counts, append = [], OwnedPartition.append_fenced
+    counts, append = [], OwnLogWriter.append_fenced
 
-    def counting(partition, records):
+    def counting(log_writer, records):
         counts.append(len(records))
-        return append(partition, records)
+        return append(log_writer, records)
 
-    monkeypatch.setattr(OwnedPartition, "append_fenced", counting)
+    monkeypatch.setattr(OwnLogWriter, "append_fenced", counting)
     return counts
 
 
@@ -171,7 +171,8 @@ async def test_a_patch_sees_a_put_that_a_short_transaction_hides():
         inserting = node.region.world.spawn(post(node, {"entity": "e", "insert": {"/s": [2]}}, {}))
         await asyncio.sleep(0.2)
         cluster.open_transactions.clear()
-        await node.manager.get(tp[1]).mark()  # wakes the consumer, as the commit's marker would
+        # It wakes the consumer, as the commit's marker would.
+        await node.manager.get(tp[1]).log_writer.mark()
 
         assert await inserting == 200
         assert await node.region.document("e") == {"s": [1, 2]}

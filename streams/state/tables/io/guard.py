@@ -65,7 +65,7 @@ class OldRowGuard:
             async with partition.writing():
                 changes = self._rescues(owned, threatened, await partition.now_ms())
                 if records := [*state_records(changes)]:
-                    await owned.append_fenced(records)
+                    await owned.log_writer.append_fenced(records)
                     await partition.until_applied()
 
     def _rescues(

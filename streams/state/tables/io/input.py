@@ -171,7 +171,7 @@ class TableInput:
         """Return a reader for the records of one fetch; raises `DwcpError`."""
         wanted_bytes = _JSON_GROWTH * max((len(one.value or b"") for one in records), default=0)
         owners = (partition.owned for partition in self.partitions.values())
-        limits = [await owned.record_limit_bytes(wanted_bytes) for owned in owners]
+        limits = [await owned.log_writer.record_limit_bytes(wanted_bytes) for owned in owners]
         limit_bytes = min(SHIPPED_BYTES_MAX, *limits)
         return RowReader(self._context, self._table, self._catalog, limit_bytes)
 

@@ -68,7 +68,7 @@ class RowOutput:
         self._note_name = TABLE_OUTPUT_NOTE + topic
         self._plans: dict[str, _Plan] = {}  # by entity type
         self._lacking_since_s = math.inf
-        self.note = MergedNote.decode((owned.note(self._note_name) or "").encode())
+        self.note = MergedNote.decode((owned.notes.get(self._note_name) or "").encode())
 
     @property
     def is_waiting(self) -> bool:
@@ -77,7 +77,7 @@ class RowOutput:
 
     async def store_note(self, note: MergedNote) -> None:
         """See `Output`."""
-        await self._owned.store_note(self._note_name, note.encode())
+        await self._owned.notes.store(self._note_name, note.encode())
         self.note = note
 
     async def begin(self) -> None:

@@ -119,7 +119,7 @@ class TablePartition:
         owned = self.owned
         if not owned.has_settled:
             await owned.settle(with_amendments=False)
-        end = owned.written_end
+        end = owned.amender.written_end
         await self._context.manager.view.progress.until(
             lambda: owned.has_applied(end - 1) or owned.phase is not Phase.ACTIVE, None
         )
@@ -179,7 +179,7 @@ class TablePartition:
                 self.note = self.note._replace(has_rows=True)
             changes = [change for one in rows for change in self._replayed(one, follows, now_ms)]
             if changes:
-                await self.owned.append_fenced([*state_records(changes)])
+                await self.owned.log_writer.append_fenced([*state_records(changes)])
                 await self.until_applied()
         return {change["entity_id"] for change in changes}
 
@@ -207,7 +207,7 @@ class TablePartition:
         """Return a time that the partition's leader has reached."""
         clock = self._context.manager.view.staleness.clock(self.owned.number)
         if not clock.is_fresh:
-            await self.owned.mark()
+            await self.owned.log_writer.mark()
         return int(clock.now().earliest_ms)
 
     @contextlib.asynccontextmanager
@@ -223,11 +223,11 @@ class TablePartition:
             if self._stored_note != self._stored:
                 raise NotYetError("an earlier reader of the input has committed rows meanwhile")
             records = [*state_records(changes)]
-            store = self.owned.store_note(self._note_name, note.encode(), records)
+            store = self.owned.notes.store(self._note_name, note.encode(), records)
             committing = asyncio.ensure_future(store)
             await shielded(committing)
             self._stored, self._stored_s = note, time.monotonic()
-            self._committed_end = self.owned.written_end
+            self._committed_end = self.owned.amender.written_end
 
         await self._lock.acquire()
         try:
@@ -241,7 +241,7 @@ class TablePartition:
 
     @property
     def _stored_note(self) -> InputNote:
-        return InputNote.decode(self.owned.note(self._note_name))
+        return InputNote.decode(self.owned.notes.get(self._note_name))
 
     def _tombstone_ms(self, tombstone: InputRow, read: Container[int]) -> int:
         """Return the time of a tombstone whose fetch has no change event before it.

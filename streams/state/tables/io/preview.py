@@ -51,7 +51,7 @@ async def preview(
 
 def _is_resumed(context: TableContext, table: Table, topic_id: str) -> bool:
     """Tell whether the table has read this input before. It then reports losses as letters."""
-    texts = (owned.note(TABLE_INPUT_NOTE + table.topic) for owned in context.held.values())
+    texts = (owned.notes.get(TABLE_INPUT_NOTE + table.topic) for owned in context.held.values())
     notes = map(InputNote.decode, texts)
     return any((note.topic_id, note.envelope) == (topic_id, table.envelope) for note in notes)
 
