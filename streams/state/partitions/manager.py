@@ -21,7 +21,6 @@ from collections.abc import (
     AsyncIterator,
     Callable,
     Collection,
-    Iterable,
     Iterator,
     Mapping,
     Sequence,
@@ -207,7 +206,11 @@ class PartitionManager:
     @property
     def detours(self) -> dict[int, Detour]:
         """Of all partitions of `dwcp.state` that this node reads, also the added ones."""
-        return {n: detour for owned in self.active.values() for n, detour in owned.detours.items()}
+        return {
+            number: detour
+            for owned in self.active.values()
+            for number, detour in owned.detours.by_partition.items()
+        }
 
     @property
     def to_snapshot(self) -> dict[int, OwnedPartition]:
@@ -255,7 +258,7 @@ class PartitionManager:
 
     def cursors(self, origin: str) -> dict[int, int]:
         """Return the next offset wanted of an origin's log, for each active partition."""
-        return {number: partition.cursor(origin) for number, partition in self.active.items()}
+        return {number: owned.replicas.cursor(origin) for number, owned in self.active.items()}
 
     def add_transfer_listener(self, listener: Callable[[int], None]) -> None:
         """Call a function with each partition whose state transfer has become durable."""
@@ -285,7 +288,6 @@ class PartitionManager:
         new = set(numbers) - kept
         self._membership = GroupMembership(confirm)
         log.info("partitions.assigned", kept=sorted(kept), gone=sorted(gone), new=sorted(new))
-        self.expect_gaps(kept)
         self._revoke(gone)
         for number in new:
             assignment = self._assignments[number] = _Assignment()
@@ -297,11 +299,6 @@ class PartitionManager:
         """Revoke partitions that another node has taken over without our noticing."""
         self._revoke(numbers & self.assigned)
         self._announce_active()
-
-    def expect_gaps(self, numbers: Iterable[int]) -> None:
-        """Tell partitions of a rebalance, in which another node may consume some records."""
-        for number in self._owned.keys() & numbers:
-            self._owned[number].expect_gaps()
 
     async def recover(self, number: int) -> None:
         """Fence a partition's previous owner and recover it; a failure leaves it closed."""
