@@ -4,9 +4,9 @@ import hashlib
 import json
 from collections.abc import Collection, Iterator
 from datetime import date
-from typing import Literal
+from typing import Any, Literal
 
-from pydantic import ConfigDict, Field, field_validator
+from pydantic import ConfigDict, Field, create_model, field_validator
 
 from dwcp.config.access import Section, raised_by
 from dwcp.config.mirror_sources import SourceConfig
@@ -20,35 +20,29 @@ from schemas.ids import check_region
 from streams.mirror.groups.homes import Home
 from streams.mirror.rules.fields import make_rule
 from streams.mirror.rules.patterns import Pattern
-from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rule import OPTIONS, Rule
 from streams.mirror.settings import MirrorSettings
 
 
-class MirroredTopic(Section):
-    """One topic, or a pattern, that this region takes from another one."""
-
+class _SourceAndTopic(Section):
     model_config = ConfigDict(extra="forbid", frozen=True, populate_by_name=True)
 
     source: str = Field(alias="from")
     topic: str
-    same_name: bool = False
-    priority: str = "bulk"
-    limit_mib_s: float = 0.0
-    follow_settings: bool = False
-    follow_acls: bool = False
-    acls_optional: bool = False
-    schema_ids: bool = False
-    keep_retention: bool = False
-    regex: bool = False
-    exclude: tuple[str, ...] = ()
-    at: str = "earliest"
-    rename: str = Field("", alias="as")
-    mm2_offsets: str = ""
-    defaults_from: str = ""
-    exclude_settings: tuple[str, ...] = ()
-    literal_acls: bool = False
-    on_overrun: str = "stop"
-    transactions: bool = True
+
+
+def _with_options(base: type[Section]) -> Any:
+    """Return a subclass with a field for each option of `Rule` that a file may give."""
+    fields: dict[str, Any] = {}
+    for option in OPTIONS:
+        if option.declared.is_in_file:
+            alias = option.declared.public_name or None
+            fields[option.attribute] = (option.type, Field(option.default, alias=alias))
+    return create_model("_RuleFields", __base__=base, **fields)
+
+
+class MirrorRuleConfig(_with_options(_SourceAndTopic)):  # type: ignore[misc]
+    """One topic, or a pattern, that this region takes from another one."""
 
     @field_validator("at", mode="before")
     @classmethod
@@ -68,7 +62,7 @@ class MirrorConfig(Section):
     """Topics that are copied from other regions."""
 
     enabled: bool = Field(default=True, description="false: no topic is copied, here or from here")
-    topics: tuple[MirroredTopic, ...] = Field(
+    topics: tuple[MirrorRuleConfig, ...] = Field(
         (),
         description="what is copied into this region: [{from: eu-west, topic: orders}]; * and ? in "
         "a topic stand for any characters",
@@ -119,7 +113,7 @@ class MirrorConfig(Section):
                 yield ConfigError(field, problem.value, problem.remedy)
         for name in self.mirrormaker:
             yield from raised_by(check_region, "mirror.mirrormaker", name)
-        listed: dict[tuple[str, str], MirroredTopic] = {}
+        listed: dict[tuple[str, str], MirrorRuleConfig] = {}
         for entry in self.topics:
             if listed.setdefault((entry.source, entry.topic), entry) != entry:
                 remedy = "it is listed twice, with different options: keep one"

@@ -1,6 +1,7 @@
 """`python -m tests.harness.command_reference`: write docs/reference/commands.md from `--help`.
 
-The page takes the texts before click wraps them, so no terminal's width changes it.
+The page takes the texts before click wraps them, so no terminal's width changes it. The table of a
+mirror rule's options in configuration.md is renewed with it.
 """
 
 import inspect
@@ -9,6 +10,7 @@ import re
 import click
 
 from dwcp.cli import _SECTIONS, main
+from streams.mirror.rules.rule import OPTIONS
 from tests.harness.repository import ROOT
 
 PAGE = ROOT / "docs/reference/commands.md"
@@ -119,5 +121,29 @@ def _link(name):
     return f"[{name.split()[-1]}](#{name.replace(' ', '-')})"
 
 
+def rule_options_table():
+    rows = ["| option | field | meaning |", "|---|---|---|"]
+    for option in sorted(OPTIONS, key=lambda option: not option.declared.has_flag):
+        declared = option.declared
+        flag = f"`--{option.flag}` " if declared.has_flag else ""
+        meaning = [declared.help]
+        if declared.choices:
+            meaning.append(f"One of {', '.join(f'`{choice}`' for choice in declared.choices)}.")
+        if declared.shows_default:
+            meaning.append(f"Default: `{option.default}`.")
+        if not declared.is_in_file:
+            meaning.append("Only for `POST /mirror`.")
+        rows.append(f"| {flag}| `{option.name}` | {' '.join(meaning)} |")
+    return "\n".join(rows)
+
+
+def renew_table(page, table):
+    """Replace the table that has the same heading."""
+    path = PAGE.with_name(page)
+    heading = re.escape(table.partition("\n")[0])
+    path.write_text(re.sub(rf"{heading}(\n\|.*)+", lambda _: table, path.read_text(), count=1))
+
+
 if __name__ == "__main__":
     PAGE.write_text(commands_page())
+    renew_table("configuration.md", rule_options_table())

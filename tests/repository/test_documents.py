@@ -16,7 +16,6 @@ from pydantic import BaseModel
 from dwcp.cli import _COMMANDS, main
 from dwcp.config.access import SecretConfig
 from dwcp.config.kafka_client import StoreConfig
-from dwcp.config.mirror import MirroredTopic
 from dwcp.config.novacron import original_table
 from dwcp.config.region import RegionConfig, load_config
 from schemas.access_errors import TlsError
@@ -24,7 +23,7 @@ from streams.mirror.model.copy_status import STATES
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.readiness_rows import Verdict
 from streams.web.api.operation import all_operations
-from tests.harness.command_reference import PAGE, all_commands, commands_page
+from tests.harness.command_reference import PAGE, all_commands, commands_page, rule_options_table
 from tests.harness.markdown import code_lines, fenced, inline_code, invocations
 from tests.harness.repository import ROOT, committed_files, name_of
 
@@ -214,29 +213,6 @@ def settings(model: type[BaseModel], prefix: str = "", listed=None) -> Iterator[
             default = "" if field.default in (None, "", (), [], {}) else f"`{field.default}` "
             default = "required " if field.is_required() else default
             yield f"| `{prefix}{name}` | {default}| {field.description} |"
-
-
-def test_every_field_of_a_mirror_rule_is_listed():
-    document = (ROOT / "docs/reference/configuration.md").read_text()
-    section = document.partition("## Mirror rules")[2].partition("\n## ")[0]
-    names = {field.alias or name for name, field in MirroredTopic.model_fields.items()}
-
-    assert names <= set(inline_code(section))
-
-
-def rule_options_table():
-    commands = dict(all_commands())
-    shared = {option.name for option in commands["dwcp mirror pause"].params}
-    rows = ["| option | field | meaning |", "|---|---|---|"]
-    for option in commands["dwcp mirror add"].params:
-        if option.name not in shared:
-            flag = option.opts[0]
-            field = flag.removeprefix("--").removeprefix("no-").replace("-", "_")
-            choices = ", ".join(f"`{choice}`" for choice in getattr(option.type, "choices", ()))
-            meaning = f"{option.help} One of {choices}." if choices else option.help
-            default = f" Default: `{option.default}`." if option.show_default else ""
-            rows.append(f"| `{flag}` | `{field}` | {meaning}{default} |")
-    return "\n".join(rows)
 
 
 def routes_table():

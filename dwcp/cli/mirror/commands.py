@@ -17,9 +17,10 @@ from dwcp.cli.literal import styled
 from dwcp.cli.mirror.cutover import CUTOVER_COMMANDS
 from dwcp.cli.mirror.doctor import doctor
 from dwcp.cli.mirror.drill import drill
-from dwcp.cli.mirror.groups import GROUP_COMMANDS, exclude_option, regex_option
+from dwcp.cli.mirror.groups import GROUP_COMMANDS
 from dwcp.cli.mirror.planned_move import cutover
 from dwcp.cli.mirror.readiness import readiness
+from dwcp.cli.mirror.rule_flags import requested_options, rule_flags
 from dwcp.cli.mirror.run import run
 from dwcp.cli.mirror.status import is_well, join_ends, not_synced_groups, show_left_out, show_rows
 from dwcp.cli.mirror.translate import translate
@@ -29,6 +30,7 @@ from dwcp.cli.sections import write_sections
 from dwcp.client.http import NodeAccess, get_from_all, post_json
 from streams.mirror.model.older_rows import read_left_out
 from streams.mirror.model.topic_rows import TopicRow
+from streams.mirror.rules.rule import option_labels
 
 from_option = click.option("--from", "source", required=True, help="Source region.")
 to_option = click.option("--to", "target", required=True, help="Region of the mirror topic.")
@@ -115,62 +117,7 @@ Examples:
 @click.argument("topic")
 @from_option
 @to_option
-@regex_option
-@exclude_option
-@click.option(
-    "--at",
-    metavar="earliest|latest|TIME",
-    help="Where a new mirror topic begins; default: earliest. TIME is ISO 8601 (UTC unless it has "
-    "a zone) or Unix milliseconds.",
-)
-@click.option("--as", "as", metavar="NAME", help="Name of the mirror topic, or a prefix: 'DC1.*'.")
-@click.option("--same-name", is_flag=True, help="Keep the topic's name; one direction only.")
-@click.option(
-    "--mm2-offsets",
-    metavar="TOPIC",
-    help="To take over from MirrorMaker on Kafka Connect: its offset.storage.topic.",
-)
-@click.option(
-    "--priority",
-    type=click.Choice(["control", "state", "catch-up", "bulk"]),
-    default="bulk",
-    show_default=True,
-    help="Which topics go first on a full link.",
-)
-@click.option(
-    "--limit-mib-s",
-    type=click.FloatRange(min=0),
-    default=0.0,
-    help="Average rate limit per topic and node, in MiB/s; 0: no limit.",
-)
-@click.option(
-    "--follow-settings",
-    is_flag=True,
-    help="Apply later changes of the source topic's settings to the mirror topic.",
-)
-@click.option(
-    "--keep-retention",
-    is_flag=True,
-    help="Let the mirror topic keep a shorter retention than its source.",
-)
-@click.option(
-    "--on-overrun",
-    type=click.Choice(["stop", "continue"]),
-    help="If the source deletes records before they are copied: stop the partition (default), or "
-    "continue at the oldest record, with a warning.",
-)
-@click.option(
-    "--no-transactions",
-    is_flag=True,
-    help="Write at least once, without commit markers: for a Kafka that has no transactions, or a "
-    "reader such as Debezium's schema history.",
-)
-@click.option("--follow-acls", is_flag=True, help="Copy the source topic's read ACLs.")
-@click.option(
-    "--schema-ids",
-    is_flag=True,
-    help="Rewrite schema ids to those of the target's Schema Registry.",
-)
+@rule_flags
 @region_url_option
 @access_options
 @json_option
@@ -178,17 +125,9 @@ def add(
     topic: str, source: str, target: str, url: str | None, access: NodeAccess, **options: Any
 ) -> None:
     """Start mirroring TOPIC; * and ? are wildcards."""
-    as_json = options.pop("as_json")
-    for name in ("keep_retention", "regex", "exclude", "at", "as", "mm2_offsets"):
-        if options[name] in (None, False, ()):
-            del options[name]  # a node of release 0.1.0 refuses the field
-    if options["on_overrun"] != "continue":
-        del options["on_overrun"]  # so does one of 0.2.0
-    if options.pop("no_transactions"):
-        options["transactions"] = False
-    rule = {"topic": topic, "from": source, "to": target, **options}
+    rule = {"topic": topic, "from": source, "to": target, **requested_options(options)}
     found = asyncio.run(post_json(region_url(target, url), "/mirror", rule, access))
-    if as_json:
+    if options["as_json"]:
         emit_json(found)
     else:
         copied = f"{found['topic']} of {source} will be copied to {found['target']} in {target}"
@@ -323,33 +262,11 @@ def list_rules(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> N
         table = Table("topic", "from", "to", "priority", "options", box=None)
         for rule in rules:
             place = (rule["topic"], rule["from"], rule["to"])
-            table.add_row(*place, rule["priority"], ", ".join(_options(rule)))
+            table.add_row(*place, rule["priority"], ", ".join(option_labels(rule)))
         console.print(table)
     elif not silent:
         console.print("nothing was added: begin with `dwcp mirror add`")
     report_silent(silent)
-
-
-def _options(rule: dict[str, Any]) -> list[str]:
-    """Name what a rule has beyond its priority, as `add` calls it."""
-    switches = (
-        "promoted" if rule.get("promoted") else "paused",
-        "regex",
-        "same_name",
-        "follow_settings",
-        "follow_acls",
-        "schema_ids",
-        "keep_retention",
-    )
-    limit = [f"limit-mib-s {rule['limit_mib_s']:g}"] if rule["limit_mib_s"] else []
-    values = [f"exclude {pattern}" for pattern in rule.get("exclude", ())]
-    defaults = {"at": "earliest", "as": "", "mm2_offsets": "", "on_overrun": "stop"}
-    for name, default in defaults.items():
-        if rule.get(name, default) != default:
-            values.append(f"{name.replace('_', '-')} {rule[name]}")
-    if not rule.get("transactions", True):
-        values.append("no-transactions")
-    return [name.replace("_", "-") for name in switches if rule.get(name)] + limit + values
 
 
 def _show_status(rows: list[TopicRow], residency: dict[str, Any], *, is_complete: bool) -> None:

@@ -14,8 +14,9 @@ from dwcp.client.recovery.topics import pattern_of_all
 from dwcp.client.stranded import DRY_RUN, Json
 from schemas.errors import NodeError
 from streams.federation.failovers import PartName, Stage
-from streams.mirror.cutover.handover import KEPT_OPTIONS
 from streams.mirror.cutover.plan import ANYWAY, CHOOSE, UNDOING, Step
+from streams.mirror.rules.option import AfterFailback
+from streams.mirror.rules.rule import options_after_failback
 from streams.mirror.stranded.model import Choice
 
 POLL_S: Final = 1.0
@@ -264,7 +265,7 @@ class TopicsFailback:
         """Mirror the topics of the outage home, so that the cutover takes them like the others."""
         added = self._unmirrored()
         for name in added:
-            options = {option: self._begun[name][option] for option in KEPT_OPTIONS}
+            options = options_after_failback(self._begun[name], AfterFailback.INHERITED)
             rule = {"from": self._survivor.region, "topic": name, "same_name": True}
             await self._home.post("/mirror", rule | options)
         await self._record_new_groups()

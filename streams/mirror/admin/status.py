@@ -15,6 +15,7 @@ from streams.mirror.model.older_rows import read_failover_report
 from streams.mirror.model.readiness_rows import RegionView
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.reports import group_key, joined_not_synced, unmatched_rules
+from streams.mirror.rules.rule import option_labels
 from streams.mirror.status.region_view import region_view
 
 
@@ -53,7 +54,11 @@ def mirror_rules(mirror: Mirror) -> MirrorRules:
     region = mirror.settings.region
     homes = [home.described() for home in mirror.homes.all() if home.region]
     sources = sorted(mirror.regions - {region})
-    return MirrorRules(rules=_rules(mirror, region), homes=homes, sources=sources)
+    rules = _rules(mirror, region)
+    labels = {
+        rule.key: option_labels(row) for rule, row in zip(mirror.rules.all(), rules, strict=True)
+    }
+    return MirrorRules(rules=rules, homes=homes, sources=sources, labels=labels)
 
 
 async def synced_groups(region: MirrorRegion, text: str, *, check: bool) -> SyncedGroups:

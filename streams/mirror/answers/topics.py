@@ -1,6 +1,6 @@
 """The mirror's status, rules and topic pages. The rows are declared in `streams.mirror.model`."""
 
-from typing import NotRequired
+from typing import Final, NotRequired
 
 from typing_extensions import TypedDict
 
@@ -12,31 +12,16 @@ from streams.mirror.model.topic_rows import (
     PartitionRow,
     TopicRow,
 )
+from streams.mirror.rules.rule import OPTIONS
 
-_RuleNames = TypedDict("_RuleNames", {"from": str, "topic": str, "as": str})
+_OPTION_TYPES: Final = {
+    option.name: list[str] if option.is_list else option.type for option in OPTIONS
+}
+_RuleFields = TypedDict("_RuleFields", {"from": str, "topic": str, **_OPTION_TYPES})  # type: ignore[misc]
 
 
-class RuleOptions(_RuleNames):
+class RuleOptions(_RuleFields):
     """A topic rule, with the fields that `POST /mirror` takes."""
-
-    regex: bool
-    exclude: list[str]
-    same_name: bool
-    at: str
-    priority: str
-    limit_mib_s: float
-    paused: bool
-    transactions: bool
-    on_overrun: str
-    schema_ids: bool
-    follow_settings: bool
-    exclude_settings: list[str]
-    keep_retention: bool
-    defaults_from: str
-    follow_acls: bool
-    acls_optional: bool
-    literal_acls: bool
-    mm2_offsets: str
 
 
 class TopicRule(RuleOptions):
@@ -75,6 +60,8 @@ class MirrorRules(TypedDict):
     rules: list[TopicRule]
     homes: list[GroupRule]
     sources: list[str]
+    labels: NotRequired[dict[str, list[str]]]
+    """By `SOURCE/TOPIC`: the options of each rule, as `dwcp mirror list` words them."""
 
 
 class RuleChanged(Direction):

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection
 from functools import partial
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from connectors.errors import LogDivergedError
 from connectors.log import EpochOffset, Log, TopicDescription, TopicPartition
@@ -18,7 +18,8 @@ from streams.mirror.positions.records import Position, due_reversal, is_position
 from streams.mirror.positions.slot_contents import SlotContents
 from streams.mirror.protocol.units import NO_EPOCH
 from streams.mirror.rules.naming import is_hidden
-from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.option import AfterFailback
+from streams.mirror.rules.rule import Rule, options_after_failback
 from streams.mirror.rules.rules import Rules, match_rules, rule_for, selection
 from streams.mirror.translation.translator import (
     Copy,
@@ -26,15 +27,6 @@ from streams.mirror.translation.translator import (
     NotTranslatableError,
     Translator,
     described,
-)
-
-KEPT_OPTIONS: Final = (
-    "priority",
-    "limit_mib_s",
-    "schema_ids",
-    "keep_retention",
-    "on_overrun",
-    "transactions",
 )
 
 
@@ -166,7 +158,7 @@ class Handovers:
             "is_original": reversal is not None and not reversal.was_standby,
             "is_taken_back": f"{peer}/{name}" in self._rules.taken_back,
             "topic_id": topic.info.topic_id,
-            "options": {option: getattr(rule, option) for option in KEPT_OPTIONS},
+            "options": options_after_failback(rule.to_fields(), AfterFailback.INHERITED),
             "partitions": [
                 await self._handover(origin, topic, copies[origin]) for origin in origins
             ],

@@ -17,7 +17,7 @@ from connectors.timing import wall_ms
 from connectors.topic_ids import may_be_same
 from schemas.errors import InvalidChangeError
 from streams.links.io.queries import Json, QueryError
-from streams.mirror.cutover.handover import KEPT_OPTIONS, Handover, Handovers
+from streams.mirror.cutover.handover import Handover, Handovers
 from streams.mirror.cutover.settings_preview import SettingsPreview, preview_settings
 from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.inspection.log_pair import LogPair
@@ -27,7 +27,8 @@ from streams.mirror.model.seams import Reversal, ReversedPartition
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.positions.records import Position
 from streams.mirror.rules.fields import make_rule
-from streams.mirror.rules.rule import AT_EARLIEST, Rule
+from streams.mirror.rules.option import AfterFailback
+from streams.mirror.rules.rule import AT_EARLIEST, Rule, options_after_failback
 from streams.mirror.rules.rules import rule_for
 from streams.mirror.topics.uncopied import Subject, UncopiedRecords
 from streams.mirror.translation.translator import (
@@ -37,15 +38,6 @@ from streams.mirror.translation.translator import (
 
 REACHES: Final = (100, 50_000)  # offsets before a position in which both logs are compared
 CONCURRENCY: Final = 4
-# These change the target's topic, so they hold only for the direction that they were given for.
-_DIRECTED_OPTIONS: Final = (
-    "follow_settings",
-    "follow_acls",
-    "acls_optional",
-    "literal_acls",
-    "defaults_from",
-    "exclude_settings",
-)
 
 
 class OpenTransactionError(InvalidChangeError):
@@ -287,10 +279,10 @@ class Reverser(Handovers):
             return replace(
                 in_file, topic=topic, regex=False, exclude=(), at=AT_EARLIEST, paused=False
             )
-        options = {name: old_options[name] for name in old_options.keys() & KEPT_OPTIONS}
+        options = options_after_failback(old_options, AfterFailback.INHERITED)
         earlier = rule_for(self._rules.of(source), topic)
         if earlier is not None and earlier.same_name:
-            options |= {name: getattr(earlier, name) for name in _DIRECTED_OPTIONS}
+            options |= options_after_failback(earlier.to_fields(), AfterFailback.SAME_DIRECTION)
         fields = options | {"from": source, "topic": topic, "same_name": True}
         return make_rule(self.inspector.region, fields)
 

@@ -9,23 +9,19 @@ from typing import Any, Final
 from schemas.errors import InvalidChangeError
 from schemas.ids import check_region
 from streams.mirror.rules.naming import RESERVED, is_control, is_internal
+from streams.mirror.rules.option import OptionField
 from streams.mirror.rules.patterns import EXCLUDES_MAX, TOPIC_GLOB, Pattern, regex_hint
-from streams.mirror.rules.rule import (
-    AT_EARLIEST,
-    AT_LATEST,
-    GIVEN_FIELDS,
-    PRIORITIES,
-    PUBLIC_NAMES,
-    OnOverrun,
-    Rule,
-)
+from streams.mirror.rules.rule import AT_EARLIEST, AT_LATEST, OPTIONS, PUBLIC_NAMES, OnOverrun, Rule
 
 _TOPIC: Final = re.compile(r"(?!\.\.?$)[A-Za-z0-9._-]{1,249}")
+_ATTRIBUTES: Final = {public: attribute for attribute, public in PUBLIC_NAMES.items()}
 _TYPES: Final[Mapping[str, Any]] = (
-    GIVEN_FIELDS
-    | {"limit_mib_s": (int, float), "at": (str, int)}
-    | dict.fromkeys(("exclude", "exclude_settings"), (list, tuple))
+    {"source": str, "topic": str}
+    | {option.attribute: option.type for option in OPTIONS}
+    | {"at": str | int}  # also Unix milliseconds
 )
+# What JSON and YAML may give for a declared type.
+_ACCEPTED: Final[Mapping[Any, Any]] = {float: int | float, tuple[str, ...]: list | tuple}
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
 
@@ -46,12 +42,11 @@ def make_rule(region: str, fields: Mapping[str, Any]) -> Rule:
     source, topic = given.get("source", ""), given.get("topic", "")
     if check_region("from", source) == region:
         raise InvalidChangeError("from", source, "that is this region itself: name another one")
-    pattern = Pattern(topic, given.get("regex", False), (*given.get("exclude", ()),))
+    pattern = Pattern(topic, given.get("regex", False), given.get("exclude", ()))
     check_topics(pattern)
-    given |= {"exclude": pattern.exclude, "at": checked_start(given.get("at", AT_EARLIEST))}
+    given["at"] = checked_start(given.get("at", AT_EARLIEST))
     given |= _naming(given, pattern)
-    given["exclude_settings"] = (*given.get("exclude_settings", ()),)
-    check_settings_options(given.get("defaults_from", ""), given["exclude_settings"])
+    _check_exclude_settings(given.get("exclude_settings", ()))
     if given.get("mm2_offsets"):
         check_topic_name("mm2_offsets", given["mm2_offsets"])
     if not pattern.regex and is_internal(topic):
@@ -60,11 +55,9 @@ def make_rule(region: str, fields: Mapping[str, Any]) -> Rule:
         raise InvalidChangeError(
             "same_name", given["same_name"], f"{topic} is written here, too: leave it out"
         )
-    if given.get("priority", "bulk") not in PRIORITIES:
-        raise InvalidChangeError(
-            "priority", given["priority"], f"choose one of {', '.join(PRIORITIES)}"
-        )
     rule = Rule(**given)
+    for option in OPTIONS:
+        _check_choice(option, getattr(rule, option.attribute))
     _check_on_overrun(rule)
     if rule.is_extended and is_control(topic):
         remedy = (
@@ -74,25 +67,33 @@ def make_rule(region: str, fields: Mapping[str, Any]) -> Rule:
     return rule
 
 
+def _check_choice(option: OptionField, value: object) -> None:
+    choices = option.declared.choices
+    if not choices or value in choices or value == option.default:
+        return
+    first, *others = choices
+    listed = f"{first} or {others[0]}" if len(others) == 1 else f"one of {', '.join(choices)}"
+    raise InvalidChangeError(option.name, value, f"choose {listed}")
+
+
 def _check_on_overrun(rule: Rule) -> None:
-    if rule.on_overrun not in [*OnOverrun]:
-        raise InvalidChangeError("on_overrun", rule.on_overrun, "choose stop or continue")
     if rule.on_overrun == OnOverrun.CONTINUE and is_control(rule.topic):
         remedy = f"DWCP needs all of {rule.topic}: leave it out"
         raise InvalidChangeError("on_overrun", rule.on_overrun, remedy)
 
 
 def _typed_fields(fields: Mapping[str, Any]) -> dict[str, Any]:
-    attributes = {PUBLIC_NAMES.get(name, name): name for name in _TYPES}
     given = {}
     for name, value in fields.items():
-        attribute = attributes.get(name, name)
+        attribute = _ATTRIBUTES.get(name, name)
         if attribute not in _TYPES:
-            raise InvalidChangeError(name, value, f"known are {', '.join(attributes)}")
-        if not isinstance(value, _TYPES[attribute]):
-            advice = ": give a list" if name.startswith("exclude") else ""
+            raise InvalidChangeError(name, value, f"known are {', '.join(_ATTRIBUTES)}")
+        declared_type = _TYPES[attribute]
+        is_list = declared_type == tuple[str, ...]
+        if not isinstance(value, _ACCEPTED.get(declared_type, declared_type)):
+            advice = ": give a list" if is_list else ""
             raise InvalidChangeError(name, value, f"it has the wrong type{advice}")
-        given[attribute] = value
+        given[attribute] = tuple(value) if is_list else value
     return given
 
 
@@ -140,10 +141,7 @@ def check_rename(rename: str, pattern: Pattern) -> None:
         raise InvalidChangeError("as", rename, "names that begin with __ or dwcp. are reserved")
 
 
-def check_settings_options(defaults_from: str, exclude_settings: tuple[str, ...]) -> None:
-    """Raise InvalidChangeError unless these say which topic settings are copied."""
-    if defaults_from not in ("", "source", "target"):
-        raise InvalidChangeError("defaults_from", defaults_from, "choose source or target")
+def _check_exclude_settings(exclude_settings: tuple[str, ...]) -> None:
     if len(exclude_settings) > EXCLUDES_MAX:
         remedy = f"give at most {EXCLUDES_MAX}"
         raise InvalidChangeError("exclude_settings", len(exclude_settings), remedy)

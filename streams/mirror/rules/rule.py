@@ -1,10 +1,11 @@
 """What a rule says: which topics of a region are mirrored, and how. Pure."""
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import KW_ONLY, asdict, dataclass, field
 from enum import StrEnum
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
+from streams.mirror.rules.option import AfterFailback, DeclaredOption, option_fields
 from streams.mirror.rules.patterns import Pattern
 from streams.topics import FOREIGN_TIMES
 from transport.amst.traffic import Traffic
@@ -17,7 +18,6 @@ PRIORITIES: Final[Mapping[str, Traffic]] = {
     "catch-up": Traffic.CATCH_UP,
     "bulk": Traffic.BULK,
 }
-PUBLIC_NAMES: Final = {"source": "from", "rename": "as"}
 # Set where the cluster permits. Without them a partition may stop, but never differs unnoticed.
 SAFEGUARDS: Final = {**FOREIGN_TIMES, "unclean.leader.election.enable": "false"}
 BATCH_BYTES_MAX: Final = 32 << 20
@@ -32,37 +32,20 @@ class OnOverrun(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """One topic, or a pattern of topics, that this region takes from another one.
+    """A rule names one topic, or a pattern of topics, that this region takes from another one.
+
+    A field with a `DeclaredOption` is an option that operators give. `--help` shows them in this
+    order. Commands set the other fields.
 
     Attributes:
         source: Region that the topic is of.
         topic: Its name, or a pattern with `*` and `?`.
-        same_name: The copy has the same name, not `<source>.<name>`; one way only.
-        priority: Class of traffic: control, state, catch-up or bulk.
-        limit_mib_s: MiB a second that each node copies of a topic, on average; 0: no limit.
-        follow_settings: The copy's settings are changed whenever those of the topic are.
-        follow_acls: Who may read the topic may read the copy.
-        schema_ids: Schema ids in records become those of this region's Schema Registry.
-        paused: Nothing is copied until it is resumed.
         resume_at: Where partitions go on that wait for an operator: at the `earliest` record that
             the source has and the copy lacks, behind the `latest`, or at the `next` behind one
             that is too large; `again` or empty: where they ended.
         resumed_ms: When that was said.
-        keep_retention: A mirror topic may keep records for a shorter time than its source.
-        acls_optional: If `follow_acls` fails, that is a warning, and copying goes on.
-        regex: `topic` and `exclude` are regular expressions.
-        exclude: Topics that this rule leaves out.
-        at: Where an empty mirror partition begins: `earliest`, `latest` or an ISO 8601 time.
-        added_ms: The moment that `latest` refers to; 0 for a rule from a file.
-        rename: The mirror topic's name, or a prefix followed by `*`; empty: see `same_name`.
-        mm2_offsets: MirrorMaker's offset topic here, if it does not have a default name.
+        added_ms: The moment that `at: latest` refers to; 0 for a rule from a file.
         promoted: The mirror topic is now this region's own topic. The rule is also paused.
-        defaults_from: `source` or `target`: settings are copied as by MirrorMaker with this
-            `use.defaults.from`. Empty: a new mirror topic gets the source's retention.
-        exclude_settings: Regular expressions for settings that are left to the target.
-        literal_acls: `follow_acls` works as in MirrorMaker: it adds literal ACLs, and revokes none.
-        on_overrun: An `OnOverrun`.
-        transactions: If false, records are written without them, and so at least once.
         from_file: It is the file's, or a command has only paused or resumed that. Its options then
             stay those of the file, and it ends when the file no longer selects the topic.
         is_implicit: Nobody added it: it only records a pause, resume, promotion or reversal, and
@@ -71,29 +54,153 @@ class Rule:
 
     source: str
     topic: str
-    same_name: bool = False
-    priority: str = "bulk"
-    limit_mib_s: float = 0.0
-    follow_settings: bool = False
-    follow_acls: bool = False
-    schema_ids: bool = False
-    paused: bool = False
+    _: KW_ONLY
+    paused: Annotated[
+        bool,
+        DeclaredOption(
+            "Copy nothing until the rule is resumed.",
+            AfterFailback.DROPPED,
+            has_flag=False,
+            is_in_file=False,
+        ),
+    ] = False
+    regex: Annotated[
+        bool,
+        DeclaredOption(
+            "Patterns are regular expressions that match whole names.", AfterFailback.DROPPED
+        ),
+    ] = False
+    exclude: Annotated[
+        tuple[str, ...],
+        DeclaredOption(
+            "Names to leave out; may be repeated.", AfterFailback.DROPPED, metavar="PATTERN"
+        ),
+    ] = ()
+    at: Annotated[
+        str,
+        DeclaredOption(
+            "Where a new mirror topic begins; default: earliest. TIME is ISO 8601 (UTC unless it "
+            "has a zone) or Unix milliseconds.",
+            AfterFailback.DROPPED,
+            metavar="earliest|latest|TIME",
+        ),
+    ] = AT_EARLIEST
+    # Without this and `same_name`, the mirror topic is called `<source>.<topic>`.
+    rename: Annotated[
+        str,
+        DeclaredOption(
+            "Name of the mirror topic, or a prefix: 'DC1.*'.",
+            AfterFailback.DROPPED,
+            public_name="as",
+            metavar="NAME",
+        ),
+    ] = ""
+    same_name: Annotated[
+        bool, DeclaredOption("Keep the topic's name; one direction only.", AfterFailback.DROPPED)
+    ] = False
+    # It is needed only if that topic does not have a default name.
+    mm2_offsets: Annotated[
+        str,
+        DeclaredOption(
+            "To take over from MirrorMaker on Kafka Connect: its offset.storage.topic.",
+            AfterFailback.DROPPED,
+            metavar="TOPIC",
+        ),
+    ] = ""
+    priority: Annotated[
+        str,
+        DeclaredOption(
+            "Which topics go first on a full link.",
+            AfterFailback.INHERITED,
+            choices=PRIORITIES,
+            shows_default=True,
+        ),
+    ] = "bulk"
+    limit_mib_s: Annotated[
+        float,
+        DeclaredOption(
+            "Average rate limit per topic and node, in MiB/s; 0: no limit.", AfterFailback.INHERITED
+        ),
+    ] = 0.0
+    follow_settings: Annotated[
+        bool,
+        DeclaredOption(
+            "Apply later changes of the source topic's settings to the mirror topic.",
+            AfterFailback.SAME_DIRECTION,
+        ),
+    ] = False
+    keep_retention: Annotated[
+        bool,
+        DeclaredOption(
+            "Let the mirror topic keep a shorter retention than its source.",
+            AfterFailback.INHERITED,
+        ),
+    ] = False
+    on_overrun: Annotated[
+        str,
+        DeclaredOption(
+            "If the source deletes records before they are copied: stop the partition (default), "
+            "or continue at the oldest record, with a warning.",
+            AfterFailback.INHERITED,
+            choices=[choice.value for choice in OnOverrun],
+        ),
+    ] = OnOverrun.STOP.value
+    transactions: Annotated[
+        bool,
+        DeclaredOption(
+            "Write at least once, without commit markers: for a Kafka that has no transactions, "
+            "or a reader such as Debezium's schema history.",
+            AfterFailback.INHERITED,
+        ),
+    ] = True
+    follow_acls: Annotated[
+        bool, DeclaredOption("Copy the source topic's read ACLs.", AfterFailback.SAME_DIRECTION)
+    ] = False
+    schema_ids: Annotated[
+        bool,
+        DeclaredOption(
+            "Rewrite schema ids to those of the target's Schema Registry.", AfterFailback.INHERITED
+        ),
+    ] = False
+    # Without it, a new mirror topic gets the source's retention.
+    defaults_from: Annotated[
+        str,
+        DeclaredOption(
+            "Copy settings as MirrorMaker does with this `use.defaults.from`.",
+            AfterFailback.SAME_DIRECTION,
+            choices=("source", "target"),
+            has_flag=False,
+        ),
+    ] = ""
+    exclude_settings: Annotated[
+        tuple[str, ...],
+        DeclaredOption(
+            "Regular expressions for settings that are left to the target.",
+            AfterFailback.SAME_DIRECTION,
+            has_flag=False,
+        ),
+    ] = ()
+    literal_acls: Annotated[
+        bool,
+        DeclaredOption(
+            "Copy only literal ACLs, and revoke none, as MirrorMaker does.",
+            AfterFailback.SAME_DIRECTION,
+            has_flag=False,
+        ),
+    ] = False
+    acls_optional: Annotated[
+        bool,
+        DeclaredOption(
+            "Only warn if ACLs cannot be copied, as MirrorMaker does.",
+            AfterFailback.SAME_DIRECTION,
+            has_flag=False,
+        ),
+    ] = False
+
     resume_at: str = ""
     resumed_ms: int = 0
-    keep_retention: bool = False
-    acls_optional: bool = False
-    regex: bool = False
-    exclude: tuple[str, ...] = ()
-    at: str = AT_EARLIEST
     added_ms: int = 0
-    rename: str = ""
-    mm2_offsets: str = ""
     promoted: bool = False
-    defaults_from: str = ""
-    exclude_settings: tuple[str, ...] = ()
-    literal_acls: bool = False
-    on_overrun: str = OnOverrun.STOP.value
-    transactions: bool = True
     from_file: bool = field(default=False, compare=False)
     is_implicit: bool = field(default=False, compare=False)
 
@@ -116,13 +223,11 @@ class Rule:
     def to_json(self) -> dict[str, Any]:
         """Return it as JSON values."""
         values = asdict(self)
-        if not self.is_implicit:  # processes of different releases compare digests of their files
-            del values["is_implicit"]
-        return values
+        return {name: values[name] for name in _STORED_ORDER if _is_written(name, values[name])}
 
     def to_fields(self) -> dict[str, Any]:
         """Return what `make_rule` takes, by the names that commands use."""
-        return {PUBLIC_NAMES.get(name, name): getattr(self, name) for name in GIVEN_FIELDS}
+        return {public: getattr(self, attribute) for attribute, public in PUBLIC_NAMES.items()}
 
     def options(self) -> dict[str, Any]:
         """Return how it mirrors a topic, without which ones it selects or whether it is paused."""
@@ -130,13 +235,75 @@ class Rule:
         return {name: value for name, value in self.to_fields().items() if name not in others}
 
 
-_SET_BY_COMMANDS: Final = (
+OPTIONS: Final = tuple(option_fields(Rule))
+
+# The fields that release 0.7.0 always stores, in its order. Add none: see `_is_written`.
+_ALWAYS_WRITTEN: Final = (
+    "source",
+    "topic",
+    "same_name",
+    "priority",
+    "limit_mib_s",
+    "follow_settings",
+    "follow_acls",
+    "schema_ids",
+    "paused",
     "resume_at",
     "resumed_ms",
+    "keep_retention",
+    "acls_optional",
+    "regex",
+    "exclude",
+    "at",
     "added_ms",
+    "rename",
+    "mm2_offsets",
     "promoted",
+    "defaults_from",
+    "exclude_settings",
+    "literal_acls",
+    "on_overrun",
+    "transactions",
     "from_file",
-    "is_implicit",
 )
-GIVEN_FIELDS: Final = {f.name: f.type for f in fields(Rule) if f.name not in _SET_BY_COMMANDS}
-"""The type of each field that an operator may give."""
+_STORED_ORDER: Final = tuple(dict.fromkeys([*_ALWAYS_WRITTEN, *Rule.__dataclass_fields__]))
+_NAMES: Final = {"source": "from", "topic": "topic"} | {o.attribute: o.name for o in OPTIONS}
+PUBLIC_NAMES: Final = {name: _NAMES[name] for name in _STORED_ORDER if name in _NAMES}
+"""How files and requests spell each field that an operator may give."""
+
+
+def _is_written(attribute: str, value: object) -> bool:
+    """Tell whether a field goes to where an older node may read it. A newer field does only if set.
+
+    Processes of different releases compare digests of their files, and a node refuses a request
+    with a field that it does not know.
+    """
+    if attribute in _ALWAYS_WRITTEN:
+        return True
+    default = Rule.__dataclass_fields__[attribute].default
+    return (tuple(value) if isinstance(value, list) else value) != default
+
+
+def options_after_failback(fields: Mapping[str, Any], fate: AfterFailback) -> dict[str, Any]:
+    """Return the options with this fate, out of `Rule.to_fields` of any release."""
+    known = (option for option in OPTIONS if option.name in fields)
+    return {
+        option.name: fields[option.name]
+        for option in known
+        if option.declared.after_failback is fate
+        and _is_written(option.attribute, fields[option.name])
+    }
+
+
+def option_labels(fields: Mapping[str, Any]) -> list[str]:
+    """Name what a listed rule has beyond its priority, which lists show in a column of its own.
+
+    For example: `["paused", "exclude tmp-*", "no-transactions"]`.
+    """
+    labels = []
+    for option in OPTIONS:
+        if option.name == "paused" and fields.get("promoted"):
+            labels.append("promoted")  # which implies the pause
+        elif option.name != "priority":
+            labels += option.labels(fields.get(option.name, option.default))
+    return labels

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from schemas.errors import InvalidChangeError
 from streams.mirror.model.seams import Reversal
-from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rule import OPTIONS, Rule
 from streams.mirror.rules.rules import Rules
 
 RULES: Final = "mirror"  # begins the keys that `RuleLoader` reads
@@ -16,7 +16,7 @@ _AT_LEAST_ONCE: Final = "at_least_once"  # in `_OPTIONS`: a whole rule without t
 TAKEN_BACK: Final = "taken-back/"  # `Rules.taken_back`
 REVERSED: Final = f"{RULES}-reversed/"  # `Rules.reversals`
 # Release 0.1.0 ignores a stored rule that has any other field.
-_BASE_FIELDS: Final = (
+BASE_FIELDS: Final = (
     "source",
     "topic",
     "same_name",
@@ -54,7 +54,7 @@ def stored_rule(key: str, rule: Rule | None) -> dict[str, Any]:
             f"{RULES}/{key}": None,
         }
     options = rule.to_json()
-    base = {name: options.pop(name) for name in _BASE_FIELDS}
+    base = {name: options.pop(name) for name in BASE_FIELDS}
     return {
         f"{RULES}{_EXTENDED}/{key}": None,
         f"{RULES}{_OPTIONS}/{key}": options,
@@ -69,13 +69,10 @@ def read_rule(stored: Mapping[str, Any]) -> Rule:
         rule.pattern.check("topic")
     except InvalidChangeError as error:
         raise ValueError(str(error)) from None
+    lists = (option.attribute for option in OPTIONS if option.is_list)
+    tuples: dict[str, Any] = {name: tuple(getattr(rule, name)) for name in lists}
     # Release 0.1.0 resumes a rule without touching its newer fields.
-    return replace(
-        rule,
-        exclude=(*rule.exclude,),
-        exclude_settings=(*rule.exclude_settings,),
-        promoted=rule.promoted and rule.paused,
-    )
+    return replace(rule, promoted=rule.promoted and rule.paused, **tuples)
 
 
 class RuleLoader:

@@ -98,20 +98,6 @@ function Rules({ title, columns, rows, nameOf, search, remove, effect, describe 
 }
 
 const text = (title, value, kind) => ({ title, value, cell: value, kind });
-const SWITCHES = ["paused", "promoted", "regex", "same_name", "follow_settings", "follow_acls", "schema_ids", "keep_retention"];
-
-const options = (rule) =>
-  [
-    ...SWITCHES.filter((name) => rule[name]).map((name) => name.replace("_", "-")),
-    ...rule.exclude.map((pattern) => `exclude ${pattern}`),
-    rule.at !== "earliest" && `at ${rule.at}`,
-    rule.on_overrun === "continue" && "on-overrun continue",
-    rule.transactions === false && "no-transactions",
-    rule.as && `as ${rule.as}`,
-    rule.limit_mib_s && `limit ${rule.limit_mib_s} MiB/s`,
-  ]
-    .filter(Boolean)
-    .join(", ");
 
 const REASON = { title: "Reason", kind: "below reasons", value: (row) => row.reason, cell: (row) => prose(row.reason) };
 
@@ -141,13 +127,14 @@ export const LeftOutGroups = ({ rows, search }) => html`<${LeftOut} rows=${rows}
   nameOf=${(row) => `${row.home}/${row.group}`}
   columns=${[text("Group", (row) => row.group), text("Home", (row) => row.home, "whole")]} />`;
 
-export const TopicRules = ({ region, rules, search }) => html`<${Rules} title="Rules of ${region}"
+/** `labels` are missing if a node of an older release has answered. */
+export const TopicRules = ({ region, rules, labels, search }) => html`<${Rules} title="Rules of ${region}"
   rows=${rules} search=${search} nameOf=${(rule) => `${rule.from}/${rule.topic}`}
   columns=${[
     text("Topic or pattern", (rule) => rule.topic),
     text("Source region", (rule) => rule.from),
     text("Priority", (rule) => rule.priority, "less"),
-    text("Options", options, "below"),
+    text("Options", (rule) => labels?.[`${rule.from}/${rule.topic}`].join(", ") ?? "unknown", "below"),
   ]}
   remove=${({ from, topic }) => post("/mirror/remove", { from, topic })}
   effect="Its mirror topics stay." describe=${(answer) => answer.warnings} />`;

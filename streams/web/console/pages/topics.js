@@ -95,7 +95,7 @@ function List({ overview: { region } }) {
           <//>`
     }
     <${LeftOutTopics} rows=${data.left_out} search=${search} />
-    ${own && html`<${TopicRules} region=${region} rules=${own.rules} search=${search} />`}`;
+    ${own && html`<${TopicRules} region=${region} rules=${own.rules} labels=${own.labels} search=${search} />`}`;
 }
 
 export default function Topics({ overview, args: [from, to, topic] }) {

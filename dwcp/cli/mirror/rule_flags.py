@@ -1,0 +1,65 @@
+"""The flags of `dwcp mirror add`, which follow from the options that `Rule` declares."""
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final, TypeVar
+
+import click
+
+from streams.mirror.rules.option import OptionField
+from streams.mirror.rules.rule import OPTIONS
+from streams.mirror.rules.stored import BASE_FIELDS
+
+_Command = TypeVar("_Command", bound=Callable[..., Any])
+
+_FLAGGED: Final = [option for option in OPTIONS if option.declared.has_flag]
+_NUMBERS: Final = {int: click.IntRange(min=0), float: click.FloatRange(min=0)}
+
+
+def rule_flags(command: _Command) -> _Command:
+    """Give a command the flag of each option."""
+    for option in reversed(_FLAGGED):  # decorators apply from the last to the first
+        command = click.option(
+            f"--{option.flag}",
+            _parameter(option),
+            help=option.declared.help,
+            metavar=option.declared.metavar,
+            show_default=option.declared.shows_default,
+            **_parsing(option),
+        )(command)
+    return command
+
+
+def requested_options(parameters: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of `POST /mirror` for the flags that click has parsed.
+
+    An older node refuses a field that it does not know. So a flag that is not in use is left out,
+    unless every release knows its field.
+    """
+    fields = {}
+    for option in _FLAGGED:
+        value = parameters[_parameter(option)]
+        if option.type is bool:
+            is_used = value
+            value = not option.default if is_used else option.default
+        else:
+            is_used = value not in (None, (), _parsing(option).get("default"))
+        if is_used or option.attribute in BASE_FIELDS:
+            fields[option.name] = value
+    return fields
+
+
+def _parameter(option: OptionField) -> str:
+    """The name is also part of the flag's environment variable."""
+    return option.flag.replace("-", "_")
+
+
+def _parsing(option: OptionField) -> dict[str, Any]:
+    if option.type is bool:
+        return {"is_flag": True}
+    if option.is_list:
+        return {"multiple": True}
+    if option.declared.choices:
+        return {"type": click.Choice([*option.declared.choices]), "default": option.default or None}
+    if option.type in _NUMBERS:
+        return {"type": _NUMBERS[option.type], "default": option.default}
+    return {}
