@@ -222,8 +222,12 @@ class Rule:
 
     def to_json(self) -> dict[str, Any]:
         """Return it as JSON values."""
-        values = asdict(self)
-        return {name: values[name] for name in _STORED_ORDER if _is_written(name, values[name])}
+        values, declared = asdict(self), self.__dataclass_fields__
+        return {
+            name: values[name]
+            for name in (*_ALWAYS_WRITTEN, *values)
+            if _is_written(name, values[name], declared[name].default)
+        }
 
     def to_fields(self) -> dict[str, Any]:
         """Return what `make_rule` takes, by the names that commands use."""
@@ -266,13 +270,12 @@ _ALWAYS_WRITTEN: Final = (
     "transactions",
     "from_file",
 )
-_STORED_ORDER: Final = tuple(dict.fromkeys([*_ALWAYS_WRITTEN, *Rule.__dataclass_fields__]))
 _NAMES: Final = {"source": "from", "topic": "topic"} | {o.attribute: o.name for o in OPTIONS}
-PUBLIC_NAMES: Final = {name: _NAMES[name] for name in _STORED_ORDER if name in _NAMES}
-"""How files and requests spell each field that an operator may give."""
+PUBLIC_NAMES: Final = {name: _NAMES[name] for name in _ALWAYS_WRITTEN if name in _NAMES} | _NAMES
+"""How files and requests spell each field that an operator may give, in the stored order."""
 
 
-def _is_written(attribute: str, value: object) -> bool:
+def _is_written(attribute: str, value: object, default: object) -> bool:
     """Tell whether a field goes to where an older node may read it. A newer field does only if set.
 
     Processes of different releases compare digests of their files, and a node refuses a request
@@ -280,7 +283,6 @@ def _is_written(attribute: str, value: object) -> bool:
     """
     if attribute in _ALWAYS_WRITTEN:
         return True
-    default = Rule.__dataclass_fields__[attribute].default
     return (tuple(value) if isinstance(value, list) else value) != default
 
 
@@ -291,7 +293,7 @@ def options_after_failback(fields: Mapping[str, Any], fate: AfterFailback) -> di
         option.name: fields[option.name]
         for option in known
         if option.declared.after_failback is fate
-        and _is_written(option.attribute, fields[option.name])
+        and _is_written(option.attribute, fields[option.name], option.default)
     }
 
 
