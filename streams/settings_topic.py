@@ -1,6 +1,6 @@
 """The topic `dwcp.settings`: what commands changed of the configuration, for all nodes of a region.
 
-It is compacted. A key is `<part>/<name>`, for example `peer/us-east`, a value JSON text.
+It is compacted. A key begins with a `SettingPrefix`, as in `peer/us-east`. A value is JSON text.
 """
 
 import asyncio
@@ -8,7 +8,7 @@ import json
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager
 from functools import partial
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 import structlog
 
@@ -18,19 +18,9 @@ from connectors.records import records_until
 from connectors.retries import Retries
 from schemas.errors import LogUnavailableError
 from streams import topics
+from streams.settings_keys import SettingPrefix
 
 log = structlog.get_logger(__name__)
-
-# Those of `read`. A table that began later would make every caller wait for a whole read.
-_KEPT_PARTS: Final = (
-    "beginning",
-    "peer-kafka",
-    "peer-nodes",
-    "probes",
-    "source-verified",
-    "surplus",
-    "trimmed",
-)
 
 OnSetting = Callable[[str, Any], None]
 """Told name and value. A value that it fails to take apart is skipped, with a warning."""
@@ -96,8 +86,9 @@ class SettingsView:
         self._tables: dict[str, dict[str, Any]] = {}
         self._following = asyncio.Lock()
         self._reading = asyncio.Lock()
-        for part in _KEPT_PARTS:
-            self.table(f"{part}/")
+        for prefix in SettingPrefix:
+            if prefix.is_always_kept:
+                self.table(prefix)
 
     def subscribe(
         self, prefix: str, on_setting: OnSetting, on_reset: Callable[[], None] = lambda: None
@@ -135,7 +126,7 @@ class SettingsView:
         return self._tables[prefix]
 
     async def read(self, prefix: str, on_setting: OnSetting) -> None:
-        """Catch up, and tell the last values under a prefix of a kept part; raises LogError."""
+        """Catch up, and tell the last values under an always kept prefix; raises LogError."""
         part, slash, start = prefix.partition("/")
         table = self._tables[part + slash]
         await self.catch_up()

@@ -11,9 +11,10 @@ from connectors.timing import wall_ms
 from schemas.errors import LogError
 from streams.ownership.assignment import Owner
 from streams.ownership.departures import REMEMBERED_S
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 
-PREFIX: Final = "retired/"
+PREFIX: Final = SettingPrefix.RETIRED
 WRITE_S: Final = 1.0  # without the note, its moves only count as unknown
 
 

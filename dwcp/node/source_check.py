@@ -23,11 +23,12 @@ from dwcp.config.region import KafkaConfig
 from dwcp.inputs.files import read_bytes
 from dwcp.node.access import kafka_client
 from schemas.errors import DwcpError, LogError, LogUnavailableError
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView, save_setting
 
 log = structlog.get_logger(__name__)
 
-VERIFIED: Final = "source-verified/"  # of keys in dwcp.settings, followed by `<source>/<node>`
+VERIFIED: Final = SettingPrefix.SOURCE_VERIFIED
 RETRY_S: Final = 3.0
 REFRESH_S: Final = 60.0
 ANSWER_S: Final = 30.0

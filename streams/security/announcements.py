@@ -17,8 +17,9 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 from connectors.encryption import KEYS_TOPIC
 from streams.ownership.assignment import Member, Owner
 from streams.security.gate import Restrictions
+from streams.settings_keys import SettingPrefix
 
-PREFIX: Final = "restrictions/"  # of keys in dwcp.settings
+PREFIX: Final = SettingPrefix.RESTRICTIONS
 ROLE: Final = "restrictions:"  # and the digest of its file's; a node up to 0.6.0 has no such role
 EQUAL_MAX: Final = 100  # absent nodes that are remembered for equal restrictions
 

@@ -1,7 +1,7 @@
 """`python -m tests.harness.command_reference`: write docs/reference/commands.md from `--help`.
 
-The page takes the texts before click wraps them, so no terminal's width changes it. The table of a
-mirror rule's options in configuration.md is renewed with it.
+The page takes the texts before click wraps them, so no terminal's width changes it. The tables of a
+mirror rule's options and of the keys in `dwcp.settings` are renewed with it.
 """
 
 import inspect
@@ -11,6 +11,7 @@ import click
 
 from dwcp.cli import _SECTIONS, main
 from streams.mirror.rules.rule import OPTIONS
+from streams.settings_keys import SettingPrefix
 from tests.harness.repository import ROOT
 
 PAGE = ROOT / "docs/reference/commands.md"
@@ -137,6 +138,14 @@ def rule_options_table():
     return "\n".join(rows)
 
 
+def settings_keys_table():
+    rows = [
+        f"| `{prefix.layout}` | {prefix.kind.value} | {prefix.content} |"
+        for prefix in SettingPrefix
+    ]
+    return "\n".join(["| key | kind | holds |", "|---|---|---|", *rows])
+
+
 def renew_table(page, table):
     """Replace the table that has the same heading."""
     path = PAGE.with_name(page)
@@ -147,3 +156,4 @@ def renew_table(page, table):
 if __name__ == "__main__":
     PAGE.write_text(commands_page())
     renew_table("configuration.md", rule_options_table())
+    renew_table("topics.md", settings_keys_table())

@@ -23,7 +23,13 @@ from streams.mirror.model.copy_status import STATES
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.readiness_rows import Verdict
 from streams.web.api.operation import all_operations
-from tests.harness.command_reference import PAGE, all_commands, commands_page, rule_options_table
+from tests.harness.command_reference import (
+    PAGE,
+    all_commands,
+    commands_page,
+    rule_options_table,
+    settings_keys_table,
+)
 from tests.harness.markdown import code_lines, fenced, inline_code, invocations
 from tests.harness.repository import ROOT, committed_files, name_of
 
@@ -222,7 +228,12 @@ def routes_table():
 
 
 @pytest.mark.parametrize(
-    ("page", "generate"), [("configuration.md", rule_options_table), ("http.md", routes_table)]
+    ("page", "generate"),
+    [
+        ("configuration.md", rule_options_table),
+        ("http.md", routes_table),
+        ("topics.md", settings_keys_table),
+    ],
 )
 def test_a_generated_table_is_current(page, generate):
     table = generate()

@@ -11,6 +11,7 @@ from connectors.log import NewRecord, TopicSpec
 from dwcp.cli.status import status
 from streams import topics
 from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.settings_topic import save_setting
 from tests.harness.certs import CLUSTER, Certificates, expire
 from tests.harness.simulated.nodes.kafka import Outage
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
@@ -274,6 +275,34 @@ async def test_lost_settings_fail_the_check_until_they_are_stored_again(loss):
         assert "Settings lost (kafka)" in [event["title"] for event in events]
         await west.node.post("/mirror", rule)
         await becomes_healthy(world)
+
+
+@pytest.mark.parametrize(
+    ("key", "severity", "advice"),
+    [
+        ("trimmed/dwcp.wal.raft/01/2", "degraded", "check each log's origin"),
+        ("mirror-drill/east", "degraded", "do not repeat those"),
+        ("acls/east.orders", "degraded", "compare these topics' ACLs"),
+        ("retired/west-9/url", "warning", "restart this region's nodes"),
+        ("of-a-later-release/x", "degraded", "repeat the commands"),
+    ],
+)
+async def test_the_remedy_for_a_lost_key_fits_its_kind(key, severity, advice):
+    async with new_world(("west",)) as world:
+        west = world["west"]
+        await world.start()
+        await becomes_healthy(world)
+        ((_, end),) = west.cluster.offsets(topics.SETTINGS)
+        await save_setting(west.open_log(), key, 1)
+        await pause_s(1)
+        west.cluster.cut_end(topics.SETTINGS, 0, end)
+        await pause_s(15)
+
+        problems = (await west.node.read("/status"))["problems"]
+        (problem,) = (problem for problem in problems if problem["kind"] == "settings_lost")
+        assert key in problem["cause"]
+        assert problem["severity"] == severity
+        assert advice in problem["remedy"]
 
 
 async def restart(region):

@@ -13,9 +13,10 @@ from pydantic import BaseModel, ValidationError
 
 from connectors.log import Log, LogRecord, NewRecord
 from connectors.records import records_until
+from streams.settings_keys import SettingPrefix
 from streams.topics import REGION, SETTINGS
 
-LOSS_KEY: Final = "lost/settings"
+LOSS_KEY: Final = f"{SettingPrefix.LOST}settings"
 _WITNESS_KEY: Final = b"dwcp:settings"
 
 

@@ -25,6 +25,7 @@ from dwcp.node.health.loss_record import (
     save_witness,
 )
 from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.settings_keys import SettingKind, kind_of
 from streams.settings_topic import SettingsView, key_of, save_setting
 from streams.topics import SETTINGS
 
@@ -34,36 +35,32 @@ KEYS_SHOWN: Final = 5
 SHOWN_MS: Final = 24 * 3_600_000  # the operator may not want a lost setting back
 _KEYS_MAX: Final = 1_000
 _PAUSE_S: Final = 1.0  # between writes, while commands come in bulk
-_REPEATABLE: Final = ("peer/", "group/", "mirror/", "mirror-extended/", "mirror-options/", "table/")
-_NOTES: Final = (  # no command stores these: nodes write them when they start, or need them no more
-    LOSS_KEY,
-    "beginning/",
-    "directory/",
-    "erasure/",
-    "first-link/",
-    "mirror-mark/",
-    "mirror-origin/",
-    "mirror-origins/",
-    "mirror-renamed/",
-    "peer-kafka/",
-    "peer-nodes/",
-    "probes/",
-    "restrictions/",
-    "retired/",
-    "rule-first-used/",
-    "same-name/",
-    "schemas/",
-    "selection/",
-    "source-cluster/",
-    "source-verified/",
-    "surplus/",
-    "table-erased/",
-    "table-replay/",
-    "table-rows/",
-    "table-shape/",
-    "table-verdict/",
-    "topic-order/",
-)
+_RESTART: Final = "restart this region's nodes, one at a time"
+
+
+class _LossAdvice(NamedTuple):
+    subject: str
+    remedy: str
+
+
+# The kinds of keys that neither a repeated command nor a restart is sure to bring back.
+_HISTORIES: Final = {
+    SettingKind.CUTOVER: _LossAdvice(
+        "records of cutovers, failovers or drills",
+        "do not repeat those to restore them: before you continue a cutover or fail back, check "
+        f"with `dwcp mirror status` in both regions which one takes the writes; then {_RESTART}",
+    ),
+    SettingKind.SERVICE_LOG: _LossAdvice(
+        "records of service logs",
+        f"{_RESTART}; then check each log's origin with `dwcp log list`, and its copies with "
+        "`dwcp mirror status` in the other regions",
+    ),
+    SettingKind.MIRROR_TOPIC: _LossAdvice(
+        "records of the ACLs and settings that the mirror has changed",
+        "the mirror can no longer undo those changes: compare these topics' ACLs with the "
+        f"source's, and check their settings after a promotion; then {_RESTART}",
+    ),
+}
 
 
 class _Version(NamedTuple):
@@ -113,7 +110,8 @@ class LostSettings:
 
     def problems(self) -> Iterator[Problem]:
         """Name the keys that are still lost."""
-        if settings := [key for key in self._lost if not key.startswith(_NOTES)]:
+        # A later release may have stored a key of unknown kind, also for a command.
+        if settings := self._lost_keys(SettingKind.COMMAND) + self._lost_keys(None):
             yield Problem(
                 "kafka",
                 ProblemKind.SETTINGS_LOST,
@@ -132,10 +130,16 @@ class LostSettings:
                 "repeat the commands that stored them, which the audit log lists; if you no longer "
                 "want them, this problem ends a day after the loss was noticed",
             )
+        elif kind := next(filter(self._lost_keys, _HISTORIES), None):
+            subject, remedy = _HISTORIES[kind]
+            cause = f"{SETTINGS} has lost {subject} ({_some(self._lost_keys(kind))})"
+            yield Problem("kafka", ProblemKind.SETTINGS_LOST, Severity.DEGRADED, cause, remedy)
         elif self._lost:
             cause = f"{SETTINGS} has lost notes of the nodes ({_some([*self._lost])})"
-            remedy = "restart this region's nodes, one at a time"
-            yield Problem("kafka", ProblemKind.SETTINGS_LOST, Severity.WARNING, cause, remedy)
+            yield Problem("kafka", ProblemKind.SETTINGS_LOST, Severity.WARNING, cause, _RESTART)
+
+    def _lost_keys(self, kind: SettingKind | None) -> list[str]:
+        return [key for key in self._lost if kind_of(key) is kind]
 
     def _on_reset(self) -> None:
         self._loss = self._unmended()
@@ -160,7 +164,7 @@ class LostSettings:
 
     def _on_told(self) -> None:
         lost_keys = self._compare() if self._expected else []
-        keys = [key for key in lost_keys if key.startswith(_REPEATABLE)]
+        keys = [key for key in lost_keys if _is_repeatable(key)]
         earlier = self._unmended()
         # A second loss may have taken the note of the first, and made its offset meaningless.
         if keys or (earlier and earlier.end > self._view.next_offset):
@@ -193,7 +197,7 @@ class LostSettings:
         self._loss = Loss(keys=sorted(keys)[:_KEYS_MAX], end=end, noticed_ms=wall_ms())
 
     def _repeatable(self) -> dict[str, _Version]:
-        return {key: last for key, last in self._known.items() if key.startswith(_REPEATABLE)}
+        return {key: last for key, last in self._known.items() if _is_repeatable(key)}
 
     def _unmended(self) -> Loss | None:
         """Return the part of the last loss that no command has stored again."""
@@ -214,6 +218,10 @@ class LostSettings:
         if witness != self._stored_witness and await region_of(self._log):
             await save_witness(self._log, witness)
             self._stored_witness = witness
+
+
+def _is_repeatable(key: str) -> bool:
+    return kind_of(key) is SettingKind.COMMAND
 
 
 def _some(keys: Sequence[str]) -> str:

@@ -7,9 +7,10 @@ from typing import Any, Final
 
 from streams.erasure.entries import Entry
 from streams.erasure.subjects import SubjectIndex
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 
-PREFIX: Final = "erasure/"
+PREFIX: Final = SettingPrefix.ERASURE
 _RECORDS_AT_ONCE: Final = 100
 
 

@@ -23,6 +23,7 @@ from streams.erasure.io import ledger
 from streams.erasure.io.regions import Regions
 from streams.erasure.replacements import ReplacedRecords
 from streams.links.io.queries import Json, Queries
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 from streams.topics import SETTINGS
 
@@ -31,7 +32,7 @@ LOOK_S: Final = 10.0
 ANSWER_S: Final = 5.0
 # Every release takes these for the removal of something that it does not know.
 _CLOSES_KEYS: Final = NewRecord(b"end-of-segment", DESTROYED)
-_CLOSES_SETTINGS: Final = NewRecord(b"end-of-segment/", None)
+_CLOSES_SETTINGS: Final = NewRecord(SettingPrefix.END_OF_SEGMENT.encode(), None)
 
 
 class SegmentCloser:

@@ -14,10 +14,11 @@ from streams.erasure.entries import Entry
 from streams.erasure.input_cuts import InputCut
 from streams.erasure.io.ledger import Ledger
 from streams.erasure.subjects import SubjectIndex
+from streams.settings_keys import SettingPrefix
 from streams.state.tables.erasures import Erased, InputRecord, Judge
 from streams.state.tables.io.context import TableContext
 
-PREFIX: Final = "table-erased/"  # in `dwcp.settings`; then the topic and a request's id
+PREFIX: Final = SettingPrefix.TABLE_ERASED
 
 
 class TableInputs:

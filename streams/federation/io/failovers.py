@@ -15,10 +15,11 @@ from streams.federation.failovers import (
     page_chars,
     page_id,
 )
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 
-RECORDS: Final = "failover/"
-PAGES: Final = "failover-page/"
+RECORDS: Final = SettingPrefix.FAILOVER
+PAGES: Final = SettingPrefix.FAILOVER_PAGE
 SOURCES_MAX: Final = 100
 _STORED_PAGES_MAX: Final = 3 * PAGES_MAX  # new pages are stored beside those that they replace
 _OTHER_COMMAND: Final = "another command has changed the record meanwhile: repeat this one"

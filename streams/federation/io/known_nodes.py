@@ -10,10 +10,11 @@ from typing import Final, NamedTuple, NoReturn
 from pydantic import TypeAdapter
 
 from connectors.retries import Retries
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView, save_setting
 from transport.session.nodes import NODES_MAX, NamedNode
 
-PREFIX: Final = "peer-nodes/"
+PREFIX: Final = SettingPrefix.PEER_NODES
 PAUSE_S: Final = 1.0  # bounds what a peer can make us write
 
 

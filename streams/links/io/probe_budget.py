@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 
 PROBE_BYTES_MAX: Final = 128 << 20
@@ -21,7 +22,7 @@ class ProbeBudget:
 
     def __init__(self, view: SettingsView, peer: str, node: Callable[[], str]) -> None:
         self._view = view
-        self._prefix = f"probes/{peer}/"
+        self._prefix = f"{SettingPrefix.PROBES}{peer}/"
         self._node = node
         self._own_key = ""
         self._own_bytes = 0

@@ -23,10 +23,11 @@ from streams.mirror.groups.homes import own_line
 from streams.mirror.groups.stored_homes import StoredHomes
 from streams.mirror.rules.rules import Rules, selection
 from streams.mirror.rules.stored import TAKEN_BACK
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 
-DEPARTURES: Final = "mirror-departure/"
-ACTIONS: Final = "mirror-departure-action/"  # the last attempt in which each one was taken
+DEPARTURES: Final = SettingPrefix.MIRROR_DEPARTURE
+ACTIONS: Final = SettingPrefix.MIRROR_DEPARTURE_ACTION
 
 
 class Departure(BaseModel):

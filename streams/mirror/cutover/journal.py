@@ -13,12 +13,14 @@ from streams.mirror.cutover.plan import ENDED, UNDOING, Record, Step
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.model.readiness_rows import LastDrill, RecentCutover
 from streams.mirror.rights.policy import Hints
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 
-DRILLS: Final = "mirror-drill/"
-CUTOVERS: Final = "mirror-cutover/"
-ABORTS: Final = "mirror-abort/"  # apart, because another node may store a step just after one
-ANNOUNCEMENTS: Final = "mirror-abort-announced/"  # one for each abort that may still be refused
+DRILLS: Final = SettingPrefix.MIRROR_DRILL
+CUTOVERS: Final = SettingPrefix.MIRROR_CUTOVER
+# Apart, because another node may store a step just after an abort.
+ABORTS: Final = SettingPrefix.MIRROR_ABORT
+ANNOUNCEMENTS: Final = SettingPrefix.MIRROR_ABORT_ANNOUNCED
 RECORD_BYTES_MAX: Final = 500_000
 SHOWN: Final = 5  # problems of a drill, and cutovers that have ended
 ENDED_SHOWN_MS: Final = 86_400_000

@@ -14,12 +14,13 @@ from connectors.log import Log
 from schemas.errors import LogError
 from streams.mirror.groups.homes import Home, Homes
 from streams.mirror.model.group_rows import FailoverReport
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView, load_settings, save_setting, save_settings
 
 log = structlog.get_logger(__name__)
 
-HOMES: Final = "group/"  # our keys in dwcp.settings begin so
-_MOVES: Final = "group-move/"
+HOMES: Final = SettingPrefix.GROUP
+_MOVES: Final = SettingPrefix.GROUP_MOVE
 
 
 class StoredHomes:

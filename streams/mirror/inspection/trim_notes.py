@@ -9,10 +9,11 @@ from typing import Final, NamedTuple
 
 from connectors.log import Log, NewRecord
 from connectors.topic_ids import may_be_same
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 from streams.topics import SETTINGS
 
-_PREFIX: Final = "trimmed/"
+_PREFIX: Final = SettingPrefix.TRIMMED
 
 
 class TrimNote(NamedTuple):

@@ -15,8 +15,9 @@ from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
 from connectors.topic_ids import may_be_same
+from streams.settings_keys import SettingPrefix
 
-MARKS: Final = "mirror-mark/"  # of keys in dwcp.settings
+MARKS: Final = SettingPrefix.MIRROR_MARK
 HOPS_MAX: Final = 64
 CREATION_MS: Final = 60_000  # a mark without a topic id holds off other rules for this long
 

@@ -12,9 +12,10 @@ from typing import Any, Final, NamedTuple
 
 from connectors.acls import Acl, Resource
 from connectors.timing import wall_ms
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 
-ADDED_ACLS: Final = "mirror-acl/"
+ADDED_ACLS: Final = SettingPrefix.MIRROR_ACL
 
 
 class Purpose(StrEnum):

@@ -15,12 +15,13 @@ from streams.mirror.rules.overrides import Override, file_rule, find_overrides
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules, rule_for
 from streams.mirror.rules.stored import REVERSED, RULES, stored_rule
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView, save_setting, save_settings
 
 log = structlog.get_logger(__name__)
 
 CATCH_UP_S: Final = 10.0
-_FIRST_USED: Final = "rule-first-used/"  # of keys in dwcp.settings
+_FIRST_USED: Final = SettingPrefix.RULE_FIRST_USED
 
 
 class RuleStore:

@@ -8,13 +8,15 @@ from schemas.errors import InvalidChangeError
 from streams.mirror.model.seams import Reversal
 from streams.mirror.rules.rule import OPTIONS, Rule
 from streams.mirror.rules.rules import Rules
+from streams.settings_keys import SettingPrefix
 
 RULES: Final = "mirror"  # begins the keys that `RuleLoader` reads
-_OPTIONS: Final = "-options"
-_EXTENDED: Final = "-extended"
+_BASE: Final = SettingPrefix.MIRROR
+_OPTIONS: Final = SettingPrefix.MIRROR_OPTIONS
+_EXTENDED: Final = SettingPrefix.MIRROR_EXTENDED
 _AT_LEAST_ONCE: Final = "at_least_once"  # in `_OPTIONS`: a whole rule without transactions
-TAKEN_BACK: Final = "taken-back/"  # `Rules.taken_back`
-REVERSED: Final = f"{RULES}-reversed/"  # `Rules.reversals`
+TAKEN_BACK: Final = SettingPrefix.TAKEN_BACK  # `Rules.taken_back`
+REVERSED: Final = SettingPrefix.MIRROR_REVERSED  # `Rules.reversals`
 # Release 0.1.0 ignores a stored rule that has any other field.
 BASE_FIELDS: Final = (
     "source",
@@ -43,22 +45,22 @@ def stored_rule(key: str, rule: Rule | None) -> dict[str, Any]:
     """
     if rule is not None and not rule.transactions:
         return {
-            f"{RULES}{_EXTENDED}/{key}": None,
-            f"{RULES}{_OPTIONS}/{key}": {_AT_LEAST_ONCE: rule.to_json()},
-            f"{RULES}/{key}": None,
+            _EXTENDED + key: None,
+            _OPTIONS + key: {_AT_LEAST_ONCE: rule.to_json()},
+            _BASE + key: None,
         }
     if rule is None or rule.is_extended:
         return {
-            f"{RULES}{_OPTIONS}/{key}": None,
-            f"{RULES}{_EXTENDED}/{key}": rule and rule.to_json(),
-            f"{RULES}/{key}": None,
+            _OPTIONS + key: None,
+            _EXTENDED + key: rule and rule.to_json(),
+            _BASE + key: None,
         }
     options = rule.to_json()
     base = {name: options.pop(name) for name in BASE_FIELDS}
     return {
-        f"{RULES}{_EXTENDED}/{key}": None,
-        f"{RULES}{_OPTIONS}/{key}": options,
-        f"{RULES}/{key}": base,
+        _EXTENDED + key: None,
+        _OPTIONS + key: options,
+        _BASE + key: base,
     }
 
 
@@ -86,21 +88,22 @@ class RuleLoader:
 
     def load(self, name: str, value: Any) -> None:
         """Apply a setting of `stored_rule`, named without `RULES`; unknown fields are skipped."""
-        kind, _, key = name.partition("/")
+        suffix, _, key = name.partition("/")
+        prefix = f"{RULES}{suffix}/"
         if not self._is_wanted(key.partition("/")[0]):
             return
-        if kind == _OPTIONS:
+        if prefix == _OPTIONS:
             self._options[key] = dict(value or {})
-        elif kind == _EXTENDED:
+        elif prefix == _EXTENDED:
             self._extended[key] = dict(value or {})
-        elif f"{RULES}{kind}/" == REVERSED and value is None:
+        elif prefix == REVERSED and value is None:
             self._rules.reversals.pop(key, None)
-        elif f"{RULES}{kind}/" == REVERSED:
+        elif prefix == REVERSED:
             self._rules.reversals[key] = Reversal.from_json(value)
-        elif not kind and value:
+        elif prefix == _BASE and value:
             # Release 0.1.0 never raised a retention; its rules keep that meaning.
             self._load_rule(key, (self._options.get(key) or {"keep_retention": True}) | value)
-        elif not kind:
+        elif prefix == _BASE:
             at_least_once = self._options.get(key, {}).get(_AT_LEAST_ONCE)
             self._load_rule(key, self._extended.get(key) or at_least_once)
 

@@ -11,11 +11,12 @@ from schemas.errors import LogUnavailableError
 from streams.mirror.rules.naming import target_name
 from streams.mirror.sharing.selection import Copiers, Label, Selection, Worker, find_copiers
 from streams.ownership.assignment import Colleague
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView, save_setting
 
 log = structlog.get_logger(__name__)
 
-_SELECTIONS: Final = "selection/"  # of keys in dwcp.settings, followed by the digest
+_SELECTIONS: Final = SettingPrefix.SELECTION
 
 
 class Roster:

@@ -14,11 +14,12 @@ import structlog
 
 from schemas.errors import LogUnavailableError
 from streams import topics
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 
 log = structlog.get_logger(__name__)
 
-_PREFIX: Final = "topic-order/"
+_PREFIX: Final = SettingPrefix.TOPIC_ORDER
 _TOPICS_PER_RECORD: Final = 1_000
 
 

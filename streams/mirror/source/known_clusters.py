@@ -12,9 +12,10 @@ from typing import Any, Final, NamedTuple, TypeVar
 from connectors.cluster_identity import ClusterIdentity, ClusterTraits, Refusal
 from connectors.log import Log
 from schemas.errors import InvalidChangeError, LogError
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView, save_setting
 
-ACCEPTED: Final = "source-cluster/"  # of keys in dwcp.settings, followed by the source
+ACCEPTED: Final = SettingPrefix.SOURCE_CLUSTER
 ANSWER_S: Final = 5.0
 
 _T = TypeVar("_T")

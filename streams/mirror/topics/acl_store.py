@@ -6,9 +6,10 @@ from typing import Final
 
 from connectors.log import Log, TopicAcl
 from streams.mirror.topics.plan import TopicPlan
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView, save_settings
 
-PREFIX: Final = "acls/"  # of our keys in dwcp.settings: what we set, not an operator
+PREFIX: Final = SettingPrefix.ACLS
 
 AclsByTopic = Mapping[str, frozenset[TopicAcl]]
 

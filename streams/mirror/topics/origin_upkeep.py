@@ -20,8 +20,9 @@ from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.records import is_position_key, read_positions, sources_of
 from streams.mirror.topics.mark_store import MarkStore
 from streams.mirror.topics.origin_store import guessed
+from streams.settings_keys import SettingPrefix
 
-SEARCHED: Final = "mirror-origins/"  # of a key in dwcp.settings: the positions were searched
+SEARCHED: Final = SettingPrefix.MIRROR_ORIGINS
 LOOK_S: Final = 5.0
 HIDDEN_RETRY_S: Final = 600.0  # Kafka logs each question about a topic that we may not describe
 _SEARCHED_NAME: Final = "searched"

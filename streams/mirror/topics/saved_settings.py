@@ -13,10 +13,11 @@ from streams.mirror.model.retention import RETENTION_DEFAULTS
 from streams.mirror.rules.rule import SAFEGUARDS
 from streams.mirror.topics.plan import TopicPlan
 from streams.mirror.topics.topic import MirroredTopic
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 from streams.topics import FOREIGN_TIMES
 
-_PREFIX: Final = "saved-setting/"  # followed by a topic, and a setting's name or `_SOURCE`
+_PREFIX: Final = SettingPrefix.SAVED_SETTING
 _SOURCE: Final = "source"
 _SAVED_NAMES: Final = (*SAFEGUARDS, *RETENTION_DEFAULTS)
 

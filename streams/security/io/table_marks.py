@@ -8,9 +8,10 @@ from typing import Final
 
 from connectors.log import LogRecord
 from streams.security.io.notices import post_table_notices
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView, key_of
 
-PREFIX: Final = "table-rows/"  # then the topic
+PREFIX: Final = SettingPrefix.TABLE_ROWS
 
 
 class TableMarks:

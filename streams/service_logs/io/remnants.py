@@ -11,9 +11,10 @@ from pydantic import ConfigDict
 from streams.service_logs.history import Remnant
 from streams.service_logs.io.settings import CATCH_UP_S
 from streams.service_logs.membership import Message
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 
-REMNANTS: Final = "service-log-remnant/"  # `<topic>/<topic id>/<offset>`
+REMNANTS: Final = SettingPrefix.SERVICE_LOG_REMNANT
 
 
 class _Note(Message):

@@ -15,10 +15,11 @@ from typing import Final
 
 from schemas.amendments import MERGE_RULES
 from schemas.errors import LogError
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 from streams.topics import SNAPSHOTS, STATE
 
-_PREFIX: Final = "beginning/"
+_PREFIX: Final = SettingPrefix.BEGINNING
 _EMPTY: Final = "empty"
 _VOTE: Final = "vote/"
 _PARTITION: Final = "partition/"

@@ -17,6 +17,7 @@ from schemas.input_forms import form_of
 from schemas.log_trouble import PartitionCountChangedError
 from schemas.registry import encode_event
 from schemas.state_records import changes_of
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import save_settings
 from streams.state.partitions.manager import PartitionManager
 from streams.state.partitions.partition import SURPLUS_OWNER, OwnedPartition
@@ -26,7 +27,7 @@ from streams.topics import DEADLETTER, STATE
 
 log = structlog.get_logger(__name__)
 
-PREFIX: Final = "surplus/"  # in `dwcp.settings`: where older releases begin to write dead letters
+PREFIX: Final = SettingPrefix.SURPLUS  # where older releases begin to write dead letters
 WRONG_PARTITION: Final = WrongPartitionError("").reason
 
 

@@ -21,9 +21,10 @@ from connectors.timing import now_s, wall_ms
 from schemas.errors import UnknownSchemaError
 from schemas.framing import IdKind, SchemaName
 from schemas.writer_schemas import Format, WriterSchema
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 
-PREFIX: Final = "schemas/"
+PREFIX: Final = SettingPrefix.SCHEMAS
 MEANINGS_MAX: Final = 1_024
 TEXT_CHARACTERS_MAX: Final = 100_000  # a longer schema is kept only by the node that needs it
 ANSWER_S: Final = 10.0

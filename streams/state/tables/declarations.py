@@ -8,8 +8,9 @@ from typing import Any, Final, NamedTuple, Self
 from schemas.errors import TableError
 from streams import topics
 from streams.ownership.assignment import Member
+from streams.settings_keys import SettingPrefix
 
-PREFIX: Final = "table/"  # of the declarations that commands store in `dwcp.settings`
+PREFIX: Final = SettingPrefix.TABLE
 _ROLE: Final = "table:"  # by which a node tells its group of a table in its file
 UNSTATED_ROLE: Final = "table-unstated:"  # then the topic, if the file gives it no envelope
 UNSTATED_KEY: Final = "is_envelope_unstated"  # the same, in a stored declaration

@@ -12,10 +12,11 @@ from connectors.log import LogRecord
 from schemas.registry import Record
 from schemas.writer_schemas import WriterSchema
 from streams import topics
+from streams.settings_keys import SettingPrefix
 from streams.state.records.dead_letters import KEY_BYTES_MAX, Place
 from streams.state.tables.shapes import Part
 
-PREFIX: Final = "table-replay/"
+PREFIX: Final = SettingPrefix.TABLE_REPLAY
 LOST: Final = "InputRecordsLost"  # the reason of a letter that stands for deleted records
 ALIVE_S: Final = 3.0  # between the reports of a node that is still working
 _TEXTS_MAX: Final = 200  # with their length, this keeps a report within a record

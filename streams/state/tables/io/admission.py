@@ -6,11 +6,12 @@ from typing import Final
 
 from connectors.timing import now_s
 from schemas.errors import NotYetError
+from streams.settings_keys import SettingPrefix
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.rows import row_type_of
 
-PREFIX: Final = "table-verdict/"  # in `dwcp.settings`; then the topic and a partition
+PREFIX: Final = SettingPrefix.TABLE_VERDICT
 RECHECK_S: Final = 10.0  # after a refusal
 SETTLE_S: Final = 5.0  # for an open transaction; then the next round tries again
 

@@ -15,6 +15,7 @@ from schemas.errors import EventError, MalformedEventError, SchemaRegistryError
 from schemas.framing import IdKind, SchemaName
 from schemas.partitioning import partition_of
 from schemas.writer_schemas import WriterSchema, is_same_encoding
+from streams.settings_keys import SettingPrefix
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.tables.formats import Shape
 from streams.state.tables.io.context import TableContext
@@ -24,7 +25,7 @@ from streams.topics import TABLES
 
 log = structlog.get_logger(__name__)
 
-PREFIX: Final = "table-shape/"  # in `dwcp.settings`; then the topic and `UsedShape.name`
+PREFIX: Final = SettingPrefix.TABLE_SHAPE
 _UNREADABLE: Final = (EventError, LookupError, TypeError, ValueError)
 
 
