@@ -14,7 +14,7 @@ import xxhash
 
 from schemas.amendments import SWITCH, check_amendment
 from schemas.changes import AGE_MS_MAX, LATE, StateChange, check_change, is_withheld
-from schemas.clocks import COUNT_MAX, pack_stamp
+from schemas.clocks import pack_stamp
 from schemas.errors import (
     EventError,
     UnknownBaseError,
@@ -27,8 +27,9 @@ from schemas.ids import Version
 from schemas.lifetimes import TTL, split_lifetime
 from schemas.partitioning import key_space_of, partition_of
 from schemas.patching import patched_text
+from schemas.stamp_counts import SCRUB_COUNT, count_of
 from schemas.tokens import join_positions
-from streams.state.crdt.bases import SCRUB_COUNT, Base, BaseKey, Bases
+from streams.state.crdt.bases import Base, BaseKey, Bases
 from streams.state.crdt.collection import collect
 from streams.state.crdt.compression import Compressor
 from streams.state.crdt.coverage import Coverage
@@ -46,6 +47,7 @@ from streams.state.crdt.outcomes import (
     rejection,
     wanted,
 )
+from streams.state.crdt.superseded import SupersededChange, superseded
 
 BUCKET_COUNT: Final = 64
 
@@ -148,7 +150,7 @@ class PartitionState:
         """
         origin, offset = position[:2]
         is_duplicate = offset < self.vector.get(origin, 0)
-        outcome = tuple.__new__(Outcome, (is_duplicate, [], [], [], []))
+        outcome = tuple.__new__(Outcome, (is_duplicate, [], [], [], [], ()))
         if is_duplicate:
             return outcome
         try:
@@ -162,8 +164,8 @@ class PartitionState:
         self._advance(position)
         if event == SWITCH:
             self.note_switches({origin: offset})
-        self._apply_changes(producer, changes, position, reviewer, outcome)
-        return outcome
+        losers = self._apply_changes(producer, changes, position, reviewer, outcome)
+        return outcome if losers is None else outcome._replace(superseded=losers)
 
     def _apply_changes(
         self,
@@ -172,7 +174,9 @@ class PartitionState:
         position: Position,
         reviewer: Reviewer | None,
         outcome: Outcome,
-    ) -> None:
+    ) -> list[SupersededChange] | None:
+        """Fill the outcome's lists, and return the superseded changes, which are rare."""
+        losers: list[SupersededChange] | None = None
         origin, offset, time_ms, copy = position
         stamp, rules = 0, self.merge_rules(origin, offset)
         for index, change in enumerate(changes):
@@ -195,10 +199,17 @@ class PartitionState:
             if "steps" not in change:
                 is_late = change["change_id"].endswith(LATE)  # its stamp says nothing of delays
                 outcome.stamps.append(pack_stamp(time_ms) if is_late else stamp)
+                may_have_lost = entity is None or entity.has_newer_than(version)
+                if may_have_lost and (
+                    loser := superseded(self.entities[change["entity_id"]], change, version)
+                ):
+                    losers = losers or []
+                    losers.append(loser)
             if entity is not None:
                 outcome.touched.append(entity)
                 at = offset if copy is None else copy
                 entity.note_place(pack_location(at, index, is_copy=copy is not None))
+        return losers
 
     def merge_rules(self, origin: str, offset: float = math.inf) -> int:
         """Return the rules of an origin's record, by default of its next one."""
@@ -506,7 +517,7 @@ class PartitionState:
             stamp = change["hybrid_timestamp"] or version.stamp  # as its producer knows it
             base = None if document is None else Base(stamp, document)
             self._keep_base(entity, (version.region, producer), base)
-        if entity.bases and version.stamp & COUNT_MAX == SCRUB_COUNT:
+        if entity.bases and count_of(version.stamp) == SCRUB_COUNT:
             for key, erased in entity.bases.of_nodes(version.region).items():
                 if erased.stamp < version.stamp:
                     self._keep_base(entity, key, None)

@@ -21,7 +21,6 @@ from collections.abc import (
     AsyncIterator,
     Callable,
     Collection,
-    Iterable,
     Iterator,
     Mapping,
     Sequence,
@@ -39,10 +38,11 @@ from connectors.supervisor import in_module, vital
 from schemas.errors import DwcpError, LogError
 from schemas.log_trouble import LogTroubleError
 from streams.ownership.assignment import Confirm
-from streams.ownership.io.membership import Membership
+from streams.ownership.io.membership import GroupMembership
 from streams.ownership.moves import Steps
 from streams.security.kafka_access import group_of
 from streams.settings_topic import SettingsView
+from streams.state.crdt.coverage import Vector
 from streams.state.crdt.field_types import Merges
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.store import StateStore
@@ -82,6 +82,7 @@ class StateSettings:
 
     region: str
     partition_count: int
+    neighbour_vectors: Callable[[int], list[Vector]]
     merges: Merges = field(default_factory=dict)
     encryption: Encryption | None = None
     schema_ids: SchemaIds | None = None
@@ -151,7 +152,8 @@ class PartitionManager:
         self._assignments: dict[int, _Assignment] = {}
         store = StateStore(settings.region, settings.partition_count, _Readable(self._owned, {}))
         keys = settings.encryption
-        self.view = StateView(store, log_, settings.merges, keys.open_value if keys else None)
+        opened = keys.open_value if keys else None
+        self.view = StateView(store, log_, settings.merges, opened, settings.neighbour_vectors)
         self.view.readable = _Readable(self._owned, self._assignments)
         self.preloads = Preloads(self.view, log_, fail)
         self.generation = -1
@@ -174,7 +176,7 @@ class PartitionManager:
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._delivered: defaultdict[int, Counter[str]] = defaultdict(Counter)
         self._recoveries = asyncio.Semaphore(RECOVERIES_MAX)
-        self._membership = Membership()
+        self._membership = GroupMembership()
 
     @property
     def assigned(self) -> frozenset[int]:
@@ -204,7 +206,11 @@ class PartitionManager:
     @property
     def detours(self) -> dict[int, Detour]:
         """Of all partitions of `dwcp.state` that this node reads, also the added ones."""
-        return {n: detour for owned in self.active.values() for n, detour in owned.detours.items()}
+        return {
+            number: detour
+            for owned in self.active.values()
+            for number, detour in owned.detours.by_partition.items()
+        }
 
     @property
     def to_snapshot(self) -> dict[int, OwnedPartition]:
@@ -252,7 +258,7 @@ class PartitionManager:
 
     def cursors(self, origin: str) -> dict[int, int]:
         """Return the next offset wanted of an origin's log, for each active partition."""
-        return {number: partition.cursor(origin) for number, partition in self.active.items()}
+        return {number: owned.replicas.cursor(origin) for number, owned in self.active.items()}
 
     def add_transfer_listener(self, listener: Callable[[int], None]) -> None:
         """Call a function with each partition whose state transfer has become durable."""
@@ -280,9 +286,8 @@ class PartitionManager:
             return
         gone, kept = self.assigned.difference(numbers), self.assigned.intersection(numbers)
         new = set(numbers) - kept
-        self._membership = Membership(confirm)
+        self._membership = GroupMembership(confirm)
         log.info("partitions.assigned", kept=sorted(kept), gone=sorted(gone), new=sorted(new))
-        self.expect_gaps(kept)
         self._revoke(gone)
         for number in new:
             assignment = self._assignments[number] = _Assignment()
@@ -294,11 +299,6 @@ class PartitionManager:
         """Revoke partitions that another node has taken over without our noticing."""
         self._revoke(numbers & self.assigned)
         self._announce_active()
-
-    def expect_gaps(self, numbers: Iterable[int]) -> None:
-        """Tell partitions of a rebalance, in which another node may consume some records."""
-        for number in self._owned.keys() & numbers:
-            self._owned[number].expect_gaps()
 
     async def recover(self, number: int) -> None:
         """Fence a partition's previous owner and recover it; a failure leaves it closed."""
