@@ -289,14 +289,15 @@ class KafkaBatchReader:
                 del self._followed.unread[tp]
 
     async def _run(self, channel: Channel, round_: Round, changes: int) -> None:
+        task = asyncio.current_task()
+        assert task is not None, "each round has its own"
+
         def on_progress(bytes_per_s: float) -> None:
             self._rounds.note_progress(channel)
             self._on_progress(bytes_per_s)
             if self._rounds.gives_up(channel, round_, bytes_per_s):
                 task.cancel()  # which closes the connection
 
-        task = asyncio.current_task()
-        assert task is not None, "each round has its own"
         PROGRESS.set(on_progress)
         for followed, _ in round_.fetches.values():
             followed.is_asked = True
