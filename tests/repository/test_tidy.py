@@ -6,6 +6,7 @@ An exemption is a line in a table here, with its reason beside it.
 import ast
 import os
 import re
+from collections import Counter
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -55,6 +56,9 @@ HOSTS: Final = {
     "fd00": "the start of a private address in IPv6",
     "www.w3.org": "the name space of SVG",
 }
+# These may only fall. Lower them when you remove a case.
+REUSED_CLASS_NAMES_MAX: Final = 248
+LATE_CALLBACKS_MAX: Final = 24
 
 
 def test_every_module_says_what_it_is() -> None:
@@ -129,6 +133,34 @@ def test_a_partition_changes_only_through_its_methods() -> None:
         for node in assigned_attributes(path)
         if node.attr in names and ast.unparse(node.value) not in NO_PARTITIONS
     ]
+
+
+def test_no_more_public_classes_share_a_name() -> None:
+    definition = re.compile(r"^class ([A-Z]\w*)", re.MULTILINE)
+    counts = Counter(name for path in SOURCES for name in definition.findall(text_of(path)))
+    repeats = {name: count - 1 for name, count in counts.items() if count > 1}
+
+    assert sum(repeats.values()) <= REUSED_CLASS_NAMES_MAX, f"choose another name: {repeats}"
+
+
+def is_late_callback(node: ast.AST) -> bool:
+    """Tell whether a statement gives a public attribute a stand-in, for others to replace."""
+    match node:
+        case ast.AnnAssign(ast.Attribute(ast.Name("self"), name), annotation, value) if value:
+            is_callback = ast.unparse(annotation).startswith("Callable[")
+            return is_callback and not name.startswith("_")
+    return False
+
+
+def test_no_more_callbacks_are_filled_in_later() -> None:
+    late = [
+        f"{name_of(path)}:{getattr(node, 'lineno', 0)}"
+        for path in SOURCES
+        for node in nodes_of(path, r"self\.[a-z]\w*: Callable")
+        if is_late_callback(node)
+    ]
+
+    assert len(late) <= LATE_CALLBACKS_MAX, f"take it as an argument of the constructor: {late}"
 
 
 def test_no_test_module_is_imported() -> None:

@@ -121,3 +121,18 @@ async def test_deleted_records_stop_only_their_partition_of_the_fallback():
     assert federation["b"].entities() == source.manager.view.store.partitions[0].entities.keys()
     assert target.status()["fallbacks"]["a"]["state"] == "copying"
     assert "dwcp.state/1" in target.status()["fallbacks"]["a"]["error"]
+
+
+@simulated
+async def test_a_region_that_joins_later_is_listed_without_a_fallback():
+    federation = await mesh("ab", {})
+    await federation.start("a")
+    await federation["a"].node.ready()
+
+    await federation["a"].change_peer("join", "c", addresses=["127.0.9.1:7400"])
+
+    fallbacks = federation["a"].node.status()["fallbacks"]
+    assert {peer: row["state"] for peer, row in fallbacks.items()} == {
+        "b": "unavailable",
+        "c": "unavailable",
+    }

@@ -134,6 +134,8 @@ class Preview:
             lambda: settings.replication_factors.get(flow.source) or flow.replication_factor,
             lambda *_: None,
             uncopied=_UncopiedAfterTakeover(log_, inspector, flow.source, self.taken_over),
+            may_rebuild=lambda *_: True,  # a preview only plans
+            before_adopting=None,
         )
 
     async def select(self) -> None:

@@ -80,9 +80,9 @@ class MirrorTask:
             context.replication_factor,
             self._on_checked,
             uncopied=UncopiedRecords(context.log, context.inspector, source),
+            may_rebuild=self._may_rebuild,
+            before_adopting=partial(context.note_originals, source),
         )
-        self._provisioner.may_rebuild = self._may_rebuild
-        self._provisioner.before_adopting = partial(context.note_originals, source)
         self._deleted = DeletedTopics(source, context)
         self._listed_s = self._relisted_s = -math.inf  # when a listing last came, and was asked for
         self._revoked: dict[TopicPartition, Partition] = {}

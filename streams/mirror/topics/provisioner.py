@@ -56,7 +56,7 @@ Plans = dict[MirroredTopic, TopicPlan]
 class Provisioner:
     """The mirror topics of one source region.
 
-    Attributes:
+    Args:
         may_rebuild: Tells whether a mirror topic that was found deleted at a time is still wanted.
         before_adopting: Told the empty same-named topics that are about to become ours.
     """
@@ -71,9 +71,11 @@ class Provisioner:
         on_checked: OnChecked,
         *,
         uncopied: UncopiedRecords,
+        may_rebuild: Callable[[MirroredTopic, float], bool],
+        before_adopting: Callable[[list[str]], Awaitable[None]] | None,
     ) -> None:
-        self.may_rebuild: Callable[[MirroredTopic, float], bool] = lambda *_: True
-        self.before_adopting: Callable[[list[str]], Awaitable[None]] | None = None
+        self._may_rebuild = may_rebuild
+        self._before_adopting = before_adopting
         self._log = log_
         self._ownership = ownership
         self._uncopied = uncopied
@@ -164,7 +166,7 @@ class Provisioner:
 
     def _may_create(self, topic: MirroredTopic) -> bool:
         deleted_s = topic.deleted_s
-        return not topic.rule.paused and (deleted_s is None or self.may_rebuild(topic, deleted_s))
+        return not topic.rule.paused and (deleted_s is None or self._may_rebuild(topic, deleted_s))
 
     async def _with_owners(self, targets: Targets, *, are_new: bool) -> Targets:
         """Return the topics that are ours or missing. Those of others are only examined."""
@@ -181,8 +183,8 @@ class Provisioner:
             t.name for t in unwritten if t.rule.same_name and not self._ownership.reversal(t)
         ]
         try:
-            if adopted and self.before_adopting and not are_new:
-                await self.before_adopting(adopted)
+            if adopted and self._before_adopting and not are_new:
+                await self._before_adopting(adopted)
             refusals = await self._ownership.claim([*targets], unwritten)
         except LogError as error:
             failed = strangers | {topic for topic in targets if topic.awaits_origins}

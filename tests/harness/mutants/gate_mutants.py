@@ -9,6 +9,8 @@ _COPIES: Final = "simulation/test_restricted_copies.py"
 _TAKEOVERS: Final = "simulation/network/service_logs/test_log_takeovers.py"
 _WEB: Final = "simulation/network/test_web_residency.py"
 _STATE: Final = "simulation/test_state_ways_out.py"
+_WIRING: Final = "simulation/test_guard_wiring.py"
+_EXCHANGE: Final = "streams.state.gossip.exchange:Exchange.__init__"
 
 UNGATED: Final = {
     Mutant(
@@ -392,4 +394,73 @@ UNGATED: Final = {
         "outdated & self._outdated",
         "()",
     ): (_COPIES, "test_a_topic_that_a_user_has_made_anew_is_no_copy"),
+    Mutant(
+        "wiring: the verifier's lease",
+        "streams.state.repair.verifier:Verifier.__init__",
+        "membership.lease",
+        "membership.lease.within_process()",
+    ): (_WIRING, "test_nothing_leaves_a_node_whose_lease_has_run_out[comparison]"),
+    Mutant(
+        "wiring: the lease of queries",
+        "dwcp.node.modules.services:ServicesModule.routes",
+        "membership.lease",
+        "membership.lease.within_process()",
+    ): (_WIRING, "test_nothing_leaves_a_node_whose_lease_has_run_out[query]"),
+    Mutant(
+        "wiring: the lease of baselines",
+        "dwcp.node.baselines:make_baselines",
+        "membership.lease",
+        "membership.lease.within_process()",
+    ): (_WIRING, "test_nothing_leaves_a_node_whose_lease_has_run_out[baseline]"),
+    Mutant(
+        "wiring: state that is not shared",
+        "streams.state.repair.verifier:Verifier._comparing",
+        "self._membership.is_replicated",
+        "True",
+    ): (_WIRING, "test_a_region_that_keeps_its_state_compares_none"),
+    Mutant(
+        "wiring: a refill and heartbeats",
+        _EXCHANGE,
+        "leftovers.is_refilling",
+        "lambda _: False",
+    ): (_WIRING, "test_a_partition_that_is_being_refilled_contradicts_no_peer"),
+    Mutant(
+        "wiring: a refill and comparisons",
+        _EXCHANGE,
+        "leftovers.unrefilled",
+        "lambda _: ()",
+    ): (
+        "simulation/test_residency_gaps.py",
+        "test_anti_entropy_revives_nothing_after_a_rule_is_removed[ab]",
+    ),
+    Mutant(
+        "wiring: comparisons that could do harm",
+        _EXCHANGE,
+        "self.must_not_compare",
+        "lambda *_: False",
+    ): (_WIRING, "test_a_partition_that_is_being_refilled_is_not_compared"),
+    Mutant(
+        "wiring: the peers' vectors",
+        "dwcp.node.modules.state:StateModule.__init__",
+        "count, vectors,",
+        "count, lambda _: [],",
+    ): (_WIRING, "test_garbage_collection_knows_how_far_each_peer_is"),
+    Mutant(
+        "wiring: evicted regions' keys",
+        "dwcp.node.modules.state:StateModule.__init__",
+        "node.membership.evicted",
+        "tuple",
+    ): (_WIRING, "test_encryption_learns_whose_keys_no_mirror_will_write_again"),
+    Mutant(
+        "wiring: other regions' rules in the mirror",
+        "streams.mirror.mirror:Mirror.federation",
+        "self.membership.residencies()",
+        "{}",
+    ): (_WIRING, "test_the_mirror_obeys_the_rules_of_a_distant_region"),
+    Mutant(
+        "wiring: a copy's rules over HTTP",
+        "dwcp.node.region_node:RegionNode._build_server",
+        "self._mirror.gate.copy_refusal",
+        'lambda *_: ""',
+    ): (_WIRING, "test_an_answer_over_http_obeys_the_rules_that_a_copy_has_inherited"),
 }

@@ -4,9 +4,6 @@ import asyncio
 
 from connectors.log import NewRecord, TopicSpec
 from connectors.regions import claim_region
-from dwcp.config.region import parse_config
-from dwcp.node.fallbacks import Fallbacks
-from streams.federation.peers import Peer
 from streams.mirror.mirror import Mirror
 from streams.mirror.routes.fallback import copy_from_kafka
 from streams.mirror.rules.rule import Rule
@@ -74,16 +71,3 @@ async def test_another_region_s_kafka_is_refused() -> None:
 
     assert "belongs to region fra" in await fallback_refusal(iad, ams)
     assert iad.count("dwcp.replica.state") == 0
-
-
-async def test_a_region_that_joins_later_is_reported_too() -> None:
-    iad = Region("iad")
-    async with iad.listening():
-        iad.peers.known["ams"] = Peer()
-        fallbacks = Fallbacks(parse_config({"region": "iad"}), iad.exchange, mirror_of(iad))
-        iad.peers.known["fra"] = Peer()
-
-        found = fallbacks.to_json()
-    assert {peer: one["state"] for peer, one in found.items()} == dict.fromkeys(
-        ("ams", "fra"), "unavailable"
-    )
