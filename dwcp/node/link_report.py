@@ -28,8 +28,8 @@ from transport.session.handshake import OUTDATED
 class LinkReport:
     """Reads the links and the exchange of state, and changes neither.
 
-    Attributes:
-        regions: Those that are linked, ours first. Their owner changes them in place.
+    Args:
+        regions: Those that are linked, ours first. `LinksModule` changes the list in place.
     """
 
     def __init__(
@@ -40,7 +40,7 @@ class LinkReport:
         exchange: Exchange,
         fallbacks: Fallbacks,
     ) -> None:
-        self.regions = regions
+        self._regions = regions
         self._config = config
         self._ends = ends
         self._exchange = exchange
@@ -126,14 +126,14 @@ class LinkReport:
         """Return the peers with no link in either direction, and no route through others."""
         answering = {link.peer for link in self._ends.outgoing() if link.state == "up"}
         routed = {row["region"] for row in directory_json(self._exchange) if row["has_route"]}
-        return set(self.regions[1:]).difference(answering, self._membership.callers, routed)
+        return set(self._regions[1:]).difference(answering, self._membership.callers, routed)
 
     def silences(self) -> list[Silence]:
         """Return the peers that have fallen silent. One that refuses, or is refused, is alive."""
         links: list[SenderStatus | ReceiverStatus]
         links = [*self._ends.outgoing(), *self._ends.incoming()]
         refusing = {link.peer for link in links if link.state == "refused"}
-        return self._silences.of(self.regions[1:], self.unreachable() - refusing, wall_ms())
+        return self._silences.of(self._regions[1:], self.unreachable() - refusing, wall_ms())
 
     def standby_for(self, region: str) -> Standby:
         """Say up to which time we hold a silent region's state."""

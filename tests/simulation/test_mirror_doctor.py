@@ -15,6 +15,7 @@ from streams.mirror.protocol.mirrormaker_records import (
     GroupCheckpoint,
     checkpoint_record,
 )
+from streams.security.residency import Residency
 from tests.harness.simulated.lost_region import Loss
 from tests.harness.simulated.mirror_clusters import COPY, SLOTS, SOURCE
 from tests.harness.simulated.mirror_files import IDENTITY, file_config
@@ -57,7 +58,7 @@ async def examine(sites, lines=SYNCED, window=None, aliases=ALIASES):
     (source, target), section = aliases, file_config(lines, aliases).mirror
     settings = section.settings(target, ChainMap(section.sources), SLOTS)
     logs = (Reading(sites.kafka[alias]) for alias in aliases)
-    flow = Flow(source, *logs, settings, section.rules(target), section.homes(), 1)
+    flow = Flow(source, *logs, settings, Residency(), section.rules(target), section.homes(), 1)
     examination = Examination(flow, window)
     await examination.run()
     return examination.report

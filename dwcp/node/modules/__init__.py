@@ -84,7 +84,7 @@ def _with_state_and_links(node: Node, mirror: Mirror) -> list[Module]:
     running_mirror = mirror if config.mirror.enabled else None
     erasures = Ledger(config.region, node.settings)
     state = StateModule(node)
-    consensus, tables = ConsensusModule(node, state), TablesModule(node, state)
+    consensus, tables = ConsensusModule(node, state), TablesModule(node, state, erasures)
     rules = TableRulesModule(node, state, tables.tables)
     if config.mirror.enabled:
         from dwcp.node.modules.mirror import MirrorModule
@@ -107,7 +107,7 @@ def _with_state_and_links(node: Node, mirror: Mirror) -> list[Module]:
         placement = PlacementModule(node, state, links)
     services = ServicesModule(node, state, links.exchange, consensus.keys, running_mirror)
     erasure = ErasureModule(
-        node, state, links.exchange, services, consensus.keys, mirror, rules, erasures
+        node, state, links.exchange, services, consensus.keys, mirror, tables, erasures
     )
     # What links carry stops after they do, and the mirror hands over before state does.
     modules = (

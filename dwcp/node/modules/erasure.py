@@ -10,7 +10,7 @@ from connectors.supervisor import supervised
 from dwcp.node.module import Module, Node, Server
 from dwcp.node.modules.services import ServicesModule
 from dwcp.node.modules.state import StateModule
-from dwcp.node.modules.table_rules import TableRulesModule
+from dwcp.node.modules.tables import TablesModule
 from schemas.errors import NodeError
 from streams.clear_text.io.search import RemainsSearch
 from streams.consensus.io.region_keys import RegionKeys
@@ -20,7 +20,6 @@ from streams.erasure.io.eraser import Eraser, Stores
 from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.regions import Regions
 from streams.erasure.io.segments import SegmentCloser
-from streams.erasure.io.table_inputs import TableInputs
 from streams.mirror.mirror import Mirror
 from streams.monitoring.problems import Problem
 from streams.ownership.assignment import ERASES, Assignment, Member
@@ -48,13 +47,11 @@ class ErasureModule(Module):
         services: ServicesModule,
         region_keys: RegionKeys,
         mirror: Mirror,
-        tables: TableRulesModule,
+        tables: TablesModule,
         ledger: Ledger,
     ) -> None:
         self.ledger = ledger
-        self._inputs = TableInputs(
-            self.ledger, tables.context, tables.inputs, node.row_rules.is_copy
-        )
+        self._tables = tables
         self._node = node
         self._state = state
         self._exchange = exchange
@@ -80,7 +77,7 @@ class ErasureModule(Module):
             partial(members, server.app),
             state.producer.end_chains,
             partial(self._applied, server.forwarder),
-            self._inputs.settle,
+            self._tables.settle_erasures,
         )
         keep_s = (config.state.retention_hours + SEGMENT_HOURS) * 3_600
         self._eraser = eraser = Eraser(self.ledger, regions, stores, queries, keep_s)

@@ -7,29 +7,19 @@ from streams.state.tables.io.tables import Tables
 
 
 class TableRulesModule(Module):
-    """Tells the region's restrictions which topics are inputs, before a table's first row.
-
-    Attributes:
-        context: Of the tables.
-    """
+    """Tells the region's restrictions of the tables that a recovered partition has rows of."""
 
     health_name = "state"
 
     def __init__(self, node: Node, state: StateModule, tables: Tables) -> None:
-        self.context = tables.context
         self._tables = tables
         self._node = node
         self._state = state
-        tables.context.before_rows.append(node.restrictions.before_rows)
         state.followers.append(self._mark_loaded)
 
     def outputs(self) -> list[str]:
         """See `Module`."""
         return [running.table.output for running in self._tables.running.values()]
-
-    def inputs(self) -> set[str]:
-        """Return those of the tables that are declared, or once had rows."""
-        return {*self._tables.declared(), *self._node.restrictions.tables.topics}
 
     def _mark_loaded(self) -> None:
         """A partition's notes tell of its tables even if `dwcp.settings` has lost their marks."""

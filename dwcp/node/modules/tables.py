@@ -6,6 +6,8 @@ from contextlib import AsyncExitStack
 from connectors.supervisor import supervised
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
+from streams.erasure.io.ledger import Ledger
+from streams.erasure.io.table_inputs import TableInputs
 from streams.monitoring.problems import Problem
 from streams.ownership.assignment import Member
 from streams.state.tables.io.context import TableContext
@@ -21,8 +23,9 @@ class TablesModule(Module):
 
     health_name = "state"
 
-    def __init__(self, node: Node, state: StateModule) -> None:
+    def __init__(self, node: Node, state: StateModule, erasures: Ledger) -> None:
         self._node = node
+        self._inputs = TableInputs(erasures, node.settings, node.row_rules.is_copy)
         round_s = node.config.state.round_ms / 1_000
         self.tables = Tables(
             TableContext(
@@ -32,6 +35,8 @@ class TablesModule(Module):
                 round_s,
                 self._key_space_refusal,
                 node.fail,
+                before_rows=[node.restrictions.before_rows, self._inputs.cut],
+                erasures=self._inputs.erasures,
             )
         )
         self._replays = ReplayServer(self.tables)
@@ -67,6 +72,11 @@ class TablesModule(Module):
     def problems(self) -> Iterator[Problem]:
         """See `Module`."""
         return self.tables.problems()
+
+    async def settle_erasures(self, partition: int) -> None:
+        """Return when no earlier record of an erased subject can become a row of a partition."""
+        declared, once_loaded = self.tables.declared(), self._node.restrictions.tables.topics
+        await self._inputs.settle(partition, {*declared, *once_loaded}, self.tables.context)
 
     def _topic_settings(self) -> TopicSettings:
         state, copies = self._node.config.state, self._node.replication_factor

@@ -15,7 +15,8 @@ from streams.erasure.input_cuts import InputCut
 from streams.erasure.io.ledger import Ledger
 from streams.erasure.subjects import SubjectIndex
 from streams.settings_keys import SettingPrefix
-from streams.state.tables.erasures import Erased, InputRecord, Judge
+from streams.settings_topic import SettingsView
+from streams.state.tables.erasures import Erased, Erasures, InputRecord, Judge
 from streams.state.tables.io.context import TableContext
 
 PREFIX: Final = SettingPrefix.TABLE_ERASED
@@ -26,22 +27,16 @@ class TableInputs:
 
     Args:
         ledger: The requests.
-        context: Of the tables. Its earlier `before_rows` have read the settings to their end.
-        topics: Returns the inputs of the tables that are declared, or once had rows.
+        view: The region's settings.
         is_copy: Tells whether a mirror has filled a topic.
+
+    Attributes:
+        erasures: Answers the tables' questions.
     """
 
-    def __init__(
-        self,
-        ledger: Ledger,
-        context: TableContext,
-        topics: Callable[[], Collection[str]],
-        is_copy: Callable[[str], bool],
-    ) -> None:
+    def __init__(self, ledger: Ledger, view: SettingsView, is_copy: Callable[[str], bool]) -> None:
         self._ledger = ledger
-        self._context = context
-        self._view = context.settings
-        self._topics = topics
+        self._view = view
         self._is_copy = is_copy
         self._cuts: defaultdict[str, dict[str, InputCut]] = defaultdict(dict)  # by request
         self._indexes: defaultdict[str, SubjectIndex] = defaultdict(SubjectIndex)
@@ -49,20 +44,21 @@ class TableInputs:
         self._request_counts: dict[str, int] = {}  # that the ledger had taken at the last look
         self._cutting = asyncio.Lock()
         self._view.subscribe(PREFIX, self._on_setting, self._on_reset)
-        context.before_rows.append(self._cut)
-        context.erasures.judge_of = self._judge_of
-        context.erasures.is_pending = self._is_pending
+        self.erasures = Erasures(self._judge_of, self._is_pending)
 
-    async def settle(self, partition: int) -> None:
+    async def settle(self, partition: int, topics: Collection[str], context: TableContext) -> None:
         """Return when no earlier record of a requested subject can reach a partition any more."""
-        for topic in sorted(self._topics()):
-            await self._cut(topic)
+        for topic in sorted(topics):
+            await self.cut(topic)
             if topic in self._indexes:
-                async with self._context.locks[topic, partition]:
+                async with context.locks[topic, partition]:
                     pass  # rows that were judged without the cut are committed now
 
-    async def _cut(self, topic: str) -> None:
-        """Store the cuts that an input lacks, and those that the settings have lost."""
+    async def cut(self, topic: str) -> None:
+        """Store the cuts that an input lacks, and those that the settings have lost.
+
+        Await it before each round of rows, once the settings are read to their end.
+        """
         if self._unsaved:
             lost = {f"{name}/{id_}": self._cuts[name][id_] for name, id_ in self._unsaved}
             await self._save(lost)

@@ -33,14 +33,14 @@ Judge = Callable[[str, InputRecord], Erased]
 """Given an entity's id and its record."""
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class Erasures:
-    """The node fills in the answers.
+    """The two questions that tables ask about erased subjects.
 
     Attributes:
         judge_of: Returns the judge of an input; None if none of its subjects was erased.
         is_pending: Tells whether an entity has yet to be erased from a state partition.
     """
 
-    judge_of: Callable[[str], Judge | None] = lambda _topic: None
-    is_pending: Callable[[str, int], bool] = lambda _entity_id, _partition: False
+    judge_of: Callable[[str], Judge | None]
+    is_pending: Callable[[str, int], bool]

@@ -35,9 +35,9 @@ class TableContext:
     round_s: float
     key_space_refusal: Callable[[str], str]
     fail: Fail
+    before_rows: list[Callable[[str], Awaitable[None]]]
+    erasures: Erasures
     agent: LoadingAgent = field(default_factory=LoadingAgent)
-    before_rows: list[Callable[[str], Awaitable[None]]] = field(default_factory=list)
-    erasures: Erasures = field(default_factory=Erasures)
     letters: LetterWatch = field(default_factory=LetterWatch)
     unstated: set[str] = field(default_factory=set)
     with_events: set[str] = field(default_factory=set)
