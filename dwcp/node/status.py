@@ -17,6 +17,7 @@ def idle_status() -> dict[str, Any]:
         "partitions": [],
         "ownership": {"assigned": [], "holds": [], "owners": {}, "troubles": {}},
         "changes_folded": {},
+        "changes_superseded": {},
         "duplicates": {},
         "deadletters": {},
         "contradictions": {},

@@ -20,6 +20,7 @@ from streams.web.state.table_metrics import table_metrics
 
 _NODE_COUNTERS = {
     "changes_folded": ("Changes handled", "origin"),
+    "changes_superseded": ("Changes that lost to a newer write which was here first", "origin"),
     "duplicates": ("Duplicate records ignored", "origin"),
     "deadletters": ("Dead letters written", "reason"),
     "contradictions": ("Times that a peer had the same version vector but different state", "peer"),
@@ -156,6 +157,7 @@ def _clear_text(key_spaces: dict[str, Any]) -> Iterator[Metric]:
 def _expected_labels(status: dict[str, Any]) -> dict[str, Iterable[str]]:
     """Name the series that start at 0: `increase()` misses the event that creates a series."""
     return {
+        "changes_superseded": status["changes_folded"],
         "deadletters": _reasons(EventError),
         "contradictions": [link["peer"] for link in status["links_out"]],
         "refused_requests": ("Unauthorized", "Forbidden", "TooManyRequests", "Login"),

@@ -193,6 +193,7 @@ class StateModule(Module):
             **digest_json(view.store.digest()),
             "ownership": self._ownership_json(),
             "changes_folded": dict(context.changes),
+            "changes_superseded": dict(context.superseded),
             "duplicates": dict(context.duplicates),
             "deadletters": dict(context.letters.written),
             "open_transactions": self.transactions.to_json(),
