@@ -148,7 +148,7 @@ async def test_a_state_partition_is_taken_back_only_by_a_member():
     await pause_s(1)
     epoch = cluster.fence(writer_name("west", 0))
     with pytest.raises(WriterFencedError):
-        await manager.get(0).note_origin("east", "id")
+        await manager.get(0).notes.store_log_id("east", "id")
 
     await pause_s(60)
     cluster.check_epoch(writer_name("west", 0), epoch)

@@ -11,7 +11,7 @@ import pytest
 
 from connectors.log import NewRecord, TopicSpec
 from streams.links.io.inbound import InboundLink
-from streams.state.partitions.partition import _gc_paused
+from streams.state.snapshots.loading import _gc_paused
 from tests.harness.simulated.nodes.seams import Timers
 from tests.harness.simulated.nodes.world import LEAN, World
 from tests.harness.waiting import pause_s

@@ -327,7 +327,7 @@ async def test_a_partition_that_is_not_there_cannot_be_accepted(site: Troubled) 
 
 
 async def test_what_a_verdict_looks_like(site: Troubled) -> None:
-    await site.manager.get(1).stop(RetentionOverrunError(topics.STATE, 1, 3, 9))
+    await site.manager.get(1).checks.stop(RetentionOverrunError(topics.STATE, 1, 3, 9))
     start, end = site.cluster.offsets(topics.SNAPSHOTS)[1]
     last = site.cluster.read(topics.SNAPSHOTS, 1, start, end).records[-1]
 

@@ -559,7 +559,7 @@ async def test_a_refill_revives_no_entity_whose_tombstone_was_collected(monkeypa
     monkeypatch.setattr("streams.state.crdt.partition.AGE_MS_MAX", 500)
     await world.sleep(5)
     partition = world["b"].node.manager.active[0]
-    partition.collect(bucket_of(ANN))
+    partition.cleaner.collect(bucket_of(ANN))
     assert ANN not in partition.state.entities
     await partition.snapshot()
 
@@ -586,7 +586,7 @@ async def test_a_refill_restores_no_member_of_a_set_that_was_emptied(is_collecte
         await world.produce("b", {"entity": ANN, "document": document})
         await world.sleep(1)
     if is_collected:
-        world["b"].node.manager.active[0].collect(bucket_of(ANN))
+        world["b"].node.manager.active[0].cleaner.collect(bucket_of(ANN))
         await world["b"].node.snapshot()
 
     await rule(world, "ab", settle_s=15, patients=["a", "b"])

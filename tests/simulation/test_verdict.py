@@ -102,13 +102,13 @@ def silent_kafka(world):
 def stuck_receiver(world):
     """Its sessions stay up, but one partition takes nothing."""
     released, owned = asyncio.Event(), world["west"].node.manager.get(0)
-    append = owned.append_replica
+    append = owned.replicas.append
 
     async def append_later(*arguments):
         await released.wait()
         return await append(*arguments)
 
-    with patch.object(owned, "append_replica", append_later):
+    with patch.object(owned.replicas, "append", append_later):
         yield
     released.set()
 

@@ -113,7 +113,7 @@ class ForkCheck:
         if forks:
             self._port.send(FrameType.GOSSIP, {"forked": [error.partition for error in forks]})
             active = self._exchange.partitions.active
-            stops = [active[e.partition].stop(e) for e in forks if e.partition in active]
+            stops = [active[e.partition].checks.stop(e) for e in forks if e.partition in active]
             await asyncio.shield(asyncio.gather(*stops))
 
     async def _fork_in(self, partition: int) -> LogForkedError | None:

@@ -44,7 +44,7 @@ class OriginHistories:
         """Check an origin's topic id and store it, before any of its records is appended."""
         self.check_origin(origin, log_id)
         for number in self._partitions.active:
-            await self._partitions.get(number).note_origin(origin, log_id)
+            await self._partitions.get(number).notes.store_log_id(origin, log_id)
 
     def note_fork(self, key: OriginPartition, via: str = "") -> None:
         """Note that an origin, or a neighbour's copy of its log, lacks our last record."""

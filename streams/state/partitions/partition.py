@@ -16,13 +16,11 @@ and recovers a new one from what Kafka really has.
 """
 
 import asyncio
-import contextlib
-import gc
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain
 
-from connectors.log import AtomicWriter, Log, LogRecord, NewRecord, RecordRange
+from connectors.log import AtomicWriter, LogRecord
 from schemas.errors import DwcpError, LogError, NotYetError
 from schemas.log_trouble import LogTroubleError, LogTruncatedError
 from schemas.registry import Record
@@ -46,12 +44,10 @@ from streams.state.partitions.runs import RunApplier, RunCollaborators
 from streams.state.partitions.snapshot_taker import SnapshotTaker
 from streams.state.records.pauses import Pause
 from streams.state.records.previews import Reviewed
-from streams.state.snapshots.loading import SnapshotLoad
+from streams.state.snapshots.loading import SnapshotLoad, load_snapshot
 from streams.state.snapshots.previews import PreviewKey
 from streams.state.snapshots.store import SnapshotStore
 from streams.topics import APPLIED, REPLICA, STATE
-from transport.aio.garbage import is_worth_freezing
-from transport.aio.time_slices import in_time_slices
 
 
 class OwnedPartition:
@@ -191,7 +187,7 @@ class OwnedPartition:
             state.announce(entity, was_visible=True)
         self._lifecycle.enter(Phase.ACTIVE)
         state.reach(state.floor(self._region))  # the buckets may all be ahead of their manifest
-        state.set_resident(self._context.view.store.resident)  # the rules may have changed
+        state.set_resident(self._context.view.store.resident)  # residency may have changed
 
     async def close(self) -> None:
         """Close the writer, after a moment for a write that is under way."""
@@ -302,6 +298,11 @@ class OwnedPartition:
         """Whether some applied records have yet to take effect, by their conversions."""
         return self.positions[STATE] < self._applier.hidden.converted_end
 
+    @property
+    def reviewed(self) -> Reviewed | None:
+        """How far the verdicts on our log are durable; None under merge rules 1."""
+        return self.amender.reviewed if self.amender.is_on else None
+
     def applied(self) -> tuple[int, dict[str, int]]:
         """Return the position in the replica topic, and a copy of the version vector."""
         return self.positions[REPLICA], dict(self.state.vector)
@@ -387,42 +388,6 @@ class OwnedPartition:
         """
         return await self._snapshot_taker.take(max_delay_s)
 
-    # For the exchange with other regions
-
-    @property
-    def reviewed(self) -> Reviewed | None:
-        """How far the verdicts on our log are durable; None under merge rules 1."""
-        return self.amender.reviewed if self.amender.is_on else None
-
-    @property
-    def note_names(self) -> Collection[str]:
-        """See `OwnerNotes.names`."""
-        return self.notes.names
-
-    async def note_origin(self, origin: str, log_id: str) -> None:
-        """See `OwnerNotes.store_log_id`."""
-        await self.notes.store_log_id(origin, log_id)
-
-    async def append_replica(self, origin: str, part: RecordRange) -> int:
-        """See `ReplicaAppender.append`."""
-        return await self.replicas.append(origin, part)
-
-    async def append_fenced(self, records: Sequence[NewRecord]) -> list[int]:
-        """See `OwnLogWriter.append_fenced`."""
-        return await self.log_writer.append_fenced(records)
-
-    async def switch_rules(self) -> None:
-        """See `Amender.switch`."""
-        await self.amender.switch()
-
-    async def stop(self, error: LogTroubleError) -> None:
-        """See `LogChecks.stop`."""
-        await self.checks.stop(error)
-
-    def collect(self, bucket: int) -> None:
-        """See `PartitionCleaner.collect`."""
-        self.cleaner.collect(bucket)
-
 
 def _initial_state(
     number: int, context: PartitionContext, preloaded: SnapshotLoad | None
@@ -436,29 +401,3 @@ def _initial_state(
     state.expiry.region = view.region
     state.expiry.peers = lambda: view.members - {view.region}
     return state
-
-
-async def load_snapshot(state: PartitionState, log_: Log) -> SnapshotLoad:
-    """Fill an empty state from its snapshot, beside the node's other work."""
-    snapshot = SnapshotLoad(state, log_)
-    with _gc_paused():
-        await in_time_slices(snapshot.load())
-    return snapshot
-
-
-@contextlib.contextmanager
-def _gc_paused() -> Iterator[None]:
-    """Pause the cycle collector: entities form no cycles, and it takes a third of a load's time.
-
-    A large state is then frozen, so that it does not lengthen the collector's pauses.
-    Reference counting still frees it.
-    """
-    if gc.isenabled():  # else another load has just collected
-        gc.collect()  # what is garbage now would be kept for ever
-    gc.disable()
-    try:
-        yield
-    finally:
-        if is_worth_freezing():
-            gc.freeze()
-        gc.enable()

@@ -14,9 +14,8 @@ from connectors.log import Log
 from connectors.supervisor import Fail, vital
 from schemas.errors import DwcpError
 from streams.state.crdt.partition import PartitionState
-from streams.state.partitions.partition import load_snapshot
 from streams.state.partitions.view import StateView
-from streams.state.snapshots.loading import SnapshotLoad
+from streams.state.snapshots.loading import SnapshotLoad, load_snapshot
 
 log = structlog.get_logger(__name__)
 

@@ -1,7 +1,10 @@
 """Loads a partition's snapshot. That needs no writer, so it can precede the assignment."""
 
 import asyncio
+import contextlib
+import gc
 import time
+from collections.abc import Iterator
 
 from connectors.log import Log, LogRecord
 from connectors.records import records_until
@@ -10,6 +13,8 @@ from streams.state.snapshots.authors import Authors
 from streams.state.snapshots.format import MANIFEST_KEY, REVIEW_KEY, SnapshotReader, origin_key
 from streams.state.snapshots.outages import hidden_until_ms
 from streams.topics import SNAPSHOTS
+from transport.aio.garbage import is_worth_freezing
+from transport.aio.time_slices import in_time_slices
 
 
 class SnapshotLoad:
@@ -72,3 +77,29 @@ class SnapshotLoad:
 def _is_note(key: bytes) -> bool:
     """Tell whether a record leaves the loaded entities as they are."""
     return key == REVIEW_KEY or key.startswith(origin_key(""))
+
+
+async def load_snapshot(state: PartitionState, log_: Log) -> SnapshotLoad:
+    """Fill an empty state from its snapshot, beside the node's other work."""
+    snapshot = SnapshotLoad(state, log_)
+    with _gc_paused():
+        await in_time_slices(snapshot.load())
+    return snapshot
+
+
+@contextlib.contextmanager
+def _gc_paused() -> Iterator[None]:
+    """Pause the cycle collector: entities form no cycles, and it takes a third of a load's time.
+
+    A large state is then frozen, so that it does not lengthen the collector's pauses.
+    Reference counting still frees it.
+    """
+    if gc.isenabled():  # else another load has just collected
+        gc.collect()  # what is garbage now would be kept for ever
+    gc.disable()
+    try:
+        yield
+    finally:
+        if is_worth_freezing():
+            gc.freeze()
+        gc.enable()

@@ -10,9 +10,9 @@ import structlog
 
 from streams import topics
 from streams.state.crdt import partition
-from streams.state.partitions import partition as owned
 from streams.state.repair import inventory
 from streams.state.snapshots import format as snapshot
+from streams.state.snapshots import loading
 from transport.amst import decoder, frame_size, reassembly
 
 # A few entities fill a bucket, a bucket several chunks, a unit several frames.
@@ -25,7 +25,7 @@ _SMALL: Final[tuple[tuple[ModuleType, str, Any], ...]] = (
     (frame_size, "PAYLOAD_BYTES_MAX", 300),
     (reassembly, "UNIT_FRAME_BYTES_MAX", 300),
     (decoder, "_DIRECT_BYTES", 150),
-    (owned, "_gc_paused", contextlib.nullcontext),  # which costs more than all the rest
+    (loading, "_gc_paused", contextlib.nullcontext),  # which costs more than all the rest
 )
 
 

@@ -178,7 +178,7 @@ class KafkaFallback:
     async def _append_shielded(self, part: RecordRange) -> int:
         """Append a range even if we are cancelled meanwhile, or the next route would repeat it."""
         owned = self._partitions.get(part.partition)
-        appending = asyncio.ensure_future(owned.append_replica(self.peer, part))
+        appending = asyncio.ensure_future(owned.replicas.append(self.peer, part))
         try:
             return await shielded(appending)
         except asyncio.CancelledError:

@@ -200,7 +200,7 @@ class ReplicaWriter:
             placed = part._replace(partition=partition)
             if origin != self._session.peer_region and self.on_forwarded is not None:
                 await self.on_forwarded(origin, placed)
-            count = await owned.append_replica(origin, placed)
+            count = await owned.replicas.append(origin, placed)
             self.status.records += count
             if origin == self._session.peer_region:
                 self.cursors[partition] = max(self.cursors.get(partition, 0), part.to_offset)

@@ -111,7 +111,7 @@ class ShapeCatalog:
         changes = [row_change(row, 0, self._context.region, "shape") for row in rows]
         for change in changes:
             change["hybrid_timestamp"] = None
-        await owned.append_fenced([*state_records(changes)])
+        await owned.log_writer.append_fenced([*state_records(changes)])
         await owned.catch_up()
 
     async def register(self, *, confirms: bool) -> None:

@@ -136,7 +136,7 @@ def _process():
     yield patch("faust.utils.venusian.attach", lambda *_, **__: None)  # it keeps apps for ever
     yield pausable_processes()
     yield patch("aiohttp.web_fileresponse.NOSENDFILE", new=True)  # sockets have no real descriptor
-    yield patch("streams.state.partitions.partition.gc", SimpleNamespace(**idle_collector))
+    yield patch("streams.state.snapshots.loading.gc", SimpleNamespace(**idle_collector))
     yield patch("dwcp.node.heap.Heap.run", lambda _: asyncio.sleep(0))
     yield patch("dwcp.node.region_node.guard_tasks", contextlib.nullcontext)
     memory = {"used_bytes": 1 << 27, "budget_bytes": None, "source": "", "error": ""}
