@@ -23,10 +23,11 @@ from streams.links.io.outbound_settings import PeerLinks
 from streams.links.status import ReceiverStatus, SenderStatus
 from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
 from streams.ownership.assignment import STATE, Member
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 from streams.state.gossip.exchange import Exchange
 
-PREFIX: Final = "first-link/"
+PREFIX: Final = SettingPrefix.FIRST_LINK
 ANSWER_S: Final = 5.0  # then a node is ready without the peers that have not answered
 _AWAITED: Final = "awaited"
 _MADE: Final = "made"

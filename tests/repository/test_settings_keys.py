@@ -38,15 +38,15 @@ def spelled_prefixes(path):
                 yield text
 
 
-def test_no_prefix_is_undeclared():
+def test_no_prefix_is_spelled_outside_its_declaration():
     undeclared = [
         f"{name_of(path)}: {text}"
         for path in SOURCES
         for text in spelled_prefixes(path)
-        if text not in OTHER_PREFIXES and kind_of(text) is None
+        if text not in OTHER_PREFIXES
     ]
 
-    assert not undeclared, "declare it in `SettingPrefix`, or else list it in OTHER_PREFIXES"
+    assert not undeclared, "use a member of `SettingPrefix`, or else list it in OTHER_PREFIXES"
 
 
 def test_every_key_that_a_release_has_stored_is_declared():

@@ -16,11 +16,12 @@ from streams import topics
 from streams.federation.directory import Directory, RegionEntry, Update
 from streams.federation.gaps import Gaps, gaps_by_rules, published_gaps, tells_of, with_times
 from streams.security.announcements import covers
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView, save_setting
 
 log = structlog.get_logger(__name__)
 
-PREFIX: Final = "directory/"
+PREFIX: Final = SettingPrefix.DIRECTORY
 # Our own entry is also in `dwcp.region`, which peers that read our Kafka have access to.
 PUBLISHED_KEY: Final = b"dwcp:directory"
 

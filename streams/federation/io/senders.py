@@ -5,6 +5,7 @@ import contextlib
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
+from typing import Final
 
 import structlog
 
@@ -18,11 +19,12 @@ from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
 from streams.links.reach import Unreached
 from streams.links.shaping import Shape
 from streams.links.status import FormerLinks
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView, save_setting
 
 log = structlog.get_logger(__name__)
 
-PREFIX = "peer/"
+PREFIX: Final = SettingPrefix.PEER
 READ_BACK_S = 5.0
 
 

@@ -15,10 +15,11 @@ from streams.security import gate
 from streams.security.copy_notices import rule_digest
 from streams.security.gate import Restrictions, Target, Topic
 from streams.security.residency import Residency
+from streams.settings_keys import SettingPrefix
 
-ORIGINS: Final = "mirror-origin/"  # of keys in dwcp.settings; see `OriginKey`
-# Likewise, for the log of a service: `<topic>/<origin>`. Its members tell each other these rules.
-INHERITED: Final = "inherited-residency/"
+ORIGINS: Final = SettingPrefix.MIRROR_ORIGIN  # see `OriginKey`
+# For the log of a service. Its members tell each other these rules.
+INHERITED: Final = SettingPrefix.INHERITED_RESIDENCY
 ANY_STATE: Final = ""  # in place of a topic: see `gate.holds_state`
 
 Federation = Mapping[str, Residency | None]

@@ -13,10 +13,11 @@ from streams.mirror.rules.rules import Rules
 from streams.mirror.topics.origin_store import OriginStore
 from streams.mirror.topics.saved_settings import SavedSettings
 from streams.mirror.topics.topic import MirroredTopic
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 
-_RENAMED: Final = "mirror-renamed/"  # of keys in dwcp.settings: `Rules.renamed`
-_SAME_NAMED: Final = "same-name/"  # `Rules.same_named`
+_RENAMED: Final = SettingPrefix.MIRROR_RENAMED  # `Rules.renamed`
+_SAME_NAMED: Final = SettingPrefix.SAME_NAME  # `Rules.same_named`
 
 
 class MarkStore:

@@ -13,15 +13,16 @@ from streams.security.io.notices import post_copy_notices
 from streams.security.residency import Residency
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.membership import LogMembership
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 from streams.topics import SERVICE_LOGS
 
-# `<log>/<region>`: false, or the id of the topic for which it has added its mirror rule.
+# The value is false, or the id of the topic for which the target has added its mirror rule.
 # Releases up to 0.5.0 store true in place of the id.
-TARGETS: Final = "service-log/"
-EPOCHS: Final = "service-log-epoch/"  # `<log>/<number>/<origin>`
-MEMBERS: Final = "service-log-member/"  # `<log>/<region>`
-EXPLICIT: Final = "service-log-explicit/"  # `<log>`: only appends over HTTP choose its targets
+TARGETS: Final = SettingPrefix.SERVICE_LOG
+EPOCHS: Final = SettingPrefix.SERVICE_LOG_EPOCH
+MEMBERS: Final = SettingPrefix.SERVICE_LOG_MEMBER
+EXPLICIT: Final = SettingPrefix.SERVICE_LOG_EXPLICIT
 CATCH_UP_S: Final = 15.0
 _NO_FAILOVER: Final = LogMembership.model_construct()
 

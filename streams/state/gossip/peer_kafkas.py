@@ -22,10 +22,11 @@ from schemas.errors import LinkClosedError, PeerRefusedError
 from schemas.ids import NAME_SUFFIX
 from streams.links.channel import Channel, InboundPort, OutboundPort
 from streams.links.io.outbound_settings import PeerLinks
+from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 from streams.state.gossip.exchange import Exchange
 
-PREFIX: Final = "peer-kafka/"
+PREFIX: Final = SettingPrefix.PEER_KAFKA
 _PUT_OFF_S: Final = 30.0  # in which a node with state gets a partition, and so names its Kafka
 _STRANGERS_MAX: Final = 256
 
