@@ -12,7 +12,6 @@ from schemas.errors import DwcpError, LogUnavailableError, first_error
 from schemas.registry import Record
 from streams.federation.io.membership import Membership
 from streams.links.control import MIRROR, LinkControl
-from streams.links.io.queries import Queries
 from streams.mirror.cutover.acl_watch import AclWatch
 from streams.mirror.cutover.clusters import Clusters
 from streams.mirror.cutover.departures import Departures
@@ -24,6 +23,7 @@ from streams.mirror.cutover.standby_rights import StandbyRights
 from streams.mirror.cutover.stray_groups import StrayGroups
 from streams.mirror.groups.homes import Home, Homes
 from streams.mirror.groups.stored_homes import StoredHomes
+from streams.mirror.inspection.gated_queries import GatedQueries
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.inspection.own_ids import OwnIds
 from streams.mirror.inspection.tables import Tables
@@ -128,7 +128,7 @@ class Mirror:
         copies = self.copies = Copies(self._tasks)
         self.own_ids = OwnIds(region, settings.registry, self.rules, self._origin_of)
         self.inspector = Inspector(
-            region, log_, Queries(membership.lease), self.gate.refusal, self.own_ids.add_to
+            region, log_, GatedQueries(membership.lease, self.gate.refusal), self.own_ids.add_to
         )
         self.tables = Tables(self.inspector, self.rules, self._translate_schemas)
         translator = Translator(

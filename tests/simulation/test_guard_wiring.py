@@ -6,6 +6,7 @@ import pytest
 
 from connectors.log import NewRecord, TopicSpec
 from streams import topics
+from streams.links.query_kind import QueryKind, Reveals
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.topic_gate import Use
 from streams.security.gate import Topic
@@ -39,8 +40,9 @@ def query(pair):
     async def answer(_peer, _query):
         return {}
 
-    pair["a"].node.module("services").queries.handlers["test"] = answer
-    return pair["b"].node.module("services").queries.ask("a", "test", {})
+    kind = QueryKind("test", Reveals.NOTHING_RESTRICTED)
+    pair["a"].node.module("services").queries.handlers[kind] = answer
+    return pair["b"].node.module("services").queries.ask("a", kind, {})
 
 
 def baseline(pair):

@@ -21,6 +21,7 @@ from streams.clear_text.remains import OWN_TOPICS, is_readable, subjects_in
 from streams.clear_text.rows import RowFinder
 from streams.erasure.subjects import SALT_BYTES, Fingerprint
 from streams.links.io.queries import Json, Queries
+from streams.links.query_kind import QueryKind, Reveals
 from streams.mirror.mirror import Mirror
 from streams.security.gate import is_merged
 from streams.settings_topic import load_settings
@@ -28,8 +29,9 @@ from streams.state.tables.io import catalog
 from streams.state.tables.shapes import Part, UsedShape
 from streams.topics import table_of
 
-QUERY: Final = "remains"  # names the subject, as releases up to 0.6.0 need it
-HASH_QUERY: Final = "remains-by-hash"
+# It names the subject, as releases up to 0.6.0 need it.
+QUERY: Final = QueryKind("remains", Reveals.NOTHING_RESTRICTED)
+HASH_QUERY: Final = QueryKind("remains-by-hash", Reveals.NOTHING_RESTRICTED)
 REPLY_S: Final = 10.0  # for another region's answer, after its time to search
 _NEEDS_ID: Final = "its release searches only by id, which residency.key_spaces withholds"
 _UNREAD_KEYS: Final = "it has keys with a schema that no row of the table has had yet"

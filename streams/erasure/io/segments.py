@@ -23,11 +23,12 @@ from streams.erasure.io import ledger
 from streams.erasure.io.regions import Regions
 from streams.erasure.replacements import ReplacedRecords
 from streams.links.io.queries import Json, Queries
+from streams.links.query_kind import QueryKind, Reveals
 from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 from streams.topics import SETTINGS
 
-QUERY: Final = "close-key-segment"
+QUERY: Final = QueryKind("close-key-segment", Reveals.NOTHING_RESTRICTED)
 LOOK_S: Final = 10.0
 ANSWER_S: Final = 5.0
 # Every release takes these for the removal of something that it does not know.

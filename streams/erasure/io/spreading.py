@@ -12,8 +12,9 @@ from streams.erasure.entries import Entry
 from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.regions import Regions
 from streams.links.io.queries import Json, Queries
+from streams.links.query_kind import QueryKind, Reveals
 
-QUERY: Final = "erasures"
+QUERY: Final = QueryKind("erasures", Reveals.NOTHING_RESTRICTED)
 ANSWER_S: Final = 20.0
 URGENT_S: Final = 3.0  # while a link waits
 PAUSE_MAX_S: Final = 2.0

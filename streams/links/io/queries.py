@@ -10,13 +10,20 @@ import itertools
 import json
 import zlib
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
 from connectors.stalls import PROGRESS, ProgressListener, ignore_progress, stall_timeout
-from schemas.errors import DwcpError, InvalidChangeError, LogUnavailableError, MalformedMessageError
+from schemas.errors import (
+    DwcpError,
+    InvalidChangeError,
+    LogUnavailableError,
+    MalformedMessageError,
+    ResidencyError,
+)
 from schemas.safe_text import safe_text
+from streams.links.query_kind import QueryKind, Reveals
 from streams.security.io.lease import Lease
 
 CAPABILITY: Final = "mirror-query"
@@ -45,7 +52,7 @@ class QueryClient:
         self._pending: dict[int, asyncio.Future[Json]] = {}
         self._listeners: dict[int, ProgressListener] = {}
 
-    async def ask(self, kind: str, arguments: Json, timeout_s: float) -> Json:
+    async def ask(self, kind: QueryKind, arguments: Json, timeout_s: float) -> Json:
         """Return the result of a query; raises QueryError."""
         query_id = next(self._ids)
         future = self._pending[query_id] = asyncio.get_running_loop().create_future()
@@ -84,12 +91,17 @@ class QueryClient:
 
 
 class QueryServer:
-    """The answering end of one session. Only a client in this process can give `on_progress`."""
+    """The answering end of one session.
+
+    Args:
+        answer: See `Queries.answer`.
+        on_progress: Only a client in this process can give it.
+    """
 
     def __init__(
         self,
         peer: str,
-        handlers: Mapping[str, Handler],
+        answer: Callable[[str, str, Json], Awaitable[Json]],
         send: Callable[[bytes], None],
         lease: Lease,
         on_progress: Callable[[int, float], None] = lambda *_: None,
@@ -97,7 +109,7 @@ class QueryServer:
         self._lease = lease
         self._on_progress = on_progress
         self._peer = peer
-        self._handlers = handlers
+        self._answer = answer
         self._send = send
         self._waiting: asyncio.Queue[Json] = asyncio.Queue(WAITING_MAX)
 
@@ -122,7 +134,7 @@ class QueryServer:
             confirm = self._lease.guard()
             try:
                 async with stall_timeout(query["timeout_s"]):
-                    reply = await self._handlers[query["kind"]](self._peer, query)
+                    reply = await self._answer(self._peer, query["kind"], query)
                     await confirm()
             except DwcpError as error:
                 reply = _refusal(error)
@@ -140,7 +152,10 @@ class QueryServer:
 
 
 class Queries:
-    """The sessions that a node can ask over, and its own `handlers` by kind of query.
+    """A node's queries: the sessions that it can ask over, and the kinds that it answers.
+
+    This class knows no gate, so it refuses every query that names a topic. The mirror's subclass
+    asks the gate instead.
 
     Args:
         lease: Confirmed before each answer.
@@ -148,8 +163,26 @@ class Queries:
 
     def __init__(self, lease: Lease) -> None:
         self.lease = lease
-        self.handlers: dict[str, Handler] = {}
+        self.handlers: dict[QueryKind, Handler] = {}
         self._clients: defaultdict[str, list[QueryClient]] = defaultdict(list)
+
+    async def answer(self, peer: str, name: str, query: Json) -> Json:
+        """Answer a region's query, as far as the declaration of its kind and the gate allow.
+
+        Raises:
+            KeyError: This node does not know the kind.
+            DwcpError: The query is refused, or its handler has failed.
+        """
+        declarations = {str(kind): kind for kind in self.handlers}
+        kind = declarations[name]
+        if kind.reveals.is_checked_by_server:
+            query = self._permitted_part(kind.reveals, peer, query)
+        return await self.handlers[kind](peer, query)
+
+    def _permitted_part(self, reveals: Reveals, peer: str, query: Json) -> Json:
+        """Return a query without the topics that are kept from a peer; raises ResidencyError."""
+        del reveals, query
+        raise ResidencyError(f"nothing about a topic goes to {peer} this way")
 
     @contextlib.contextmanager
     def connected(self, region: str, client: QueryClient) -> Iterator[None]:
@@ -166,7 +199,7 @@ class Queries:
         return bool(self._clients.get(region))
 
     async def ask(
-        self, region: str, kind: str, arguments: Json, timeout_s: float = TIMEOUT_S
+        self, region: str, kind: QueryKind, arguments: Json, timeout_s: float = TIMEOUT_S
     ) -> Json:
         """Ask any one node of a region; raises QueryError."""
         if not self.reaches(region):
@@ -174,7 +207,7 @@ class Queries:
         return await self._clients[region][-1].ask(kind, arguments, timeout_s)
 
     async def ask_all(
-        self, region: str, kind: str, arguments: Json, timeout_s: float
+        self, region: str, kind: QueryKind, arguments: Json, timeout_s: float
     ) -> list[Json]:
         """Return the replies of those nodes of a region that answer in time."""
 

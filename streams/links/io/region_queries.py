@@ -15,6 +15,7 @@ from streams.links.io.queries import (
     QueryServer,
 )
 from streams.links.io.tunnels import Tunnel, Tunnels
+from streams.links.query_kind import QueryKind
 from streams.security.io.lease import Lease
 
 SERVICE: Final = "query"
@@ -29,7 +30,7 @@ class RegionQueries(Queries):
         tunnels.services[SERVICE] = self._serve
 
     async def ask(
-        self, region: str, kind: str, arguments: Json, timeout_s: float = TIMEOUT_S
+        self, region: str, kind: QueryKind, arguments: Json, timeout_s: float = TIMEOUT_S
     ) -> Json:
         """Ask one node of a region; raises QueryError."""
         try:
@@ -44,7 +45,7 @@ class RegionQueries(Queries):
 
     async def _serve(self, tunnel: Tunnel) -> None:
         """Answer until the caller closes the tunnel, which also cancels its query."""
-        server = QueryServer(tunnel.path[0], self.handlers, tunnel.send, lease=self.lease)
+        server = QueryServer(tunnel.path[0], self.answer, tunnel.send, lease=self.lease)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(server.run())
             while True:

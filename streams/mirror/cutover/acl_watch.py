@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 from collections.abc import Collection
-from typing import Final
 
 import structlog
 
@@ -15,13 +14,12 @@ from streams.mirror.cutover.clusters import Clusters
 from streams.mirror.cutover.standby_rights import READ_S, RETRY_S, pause_after
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.model.readiness_rows import RegionAcl, VanishedAcl
+from streams.mirror.protocol import query_kinds
 from streams.mirror.rights.comparison import acl_rows
 from streams.mirror.rights.ledger import Entry, Purpose
 from streams.mirror.rights.policy import Hints
 
 log = structlog.get_logger(__name__)
-
-_QUERY: Final = "added_acls"
 
 
 class AclWatch:
@@ -35,7 +33,7 @@ class AclWatch:
         self._vanished: dict[str, list[Entry]] = {}
         self._errors: dict[str, str] = {}
         self._due_s: dict[str, float] = {}
-        inspector.queries.handlers[_QUERY] = self._answer
+        inspector.queries.handlers[query_kinds.ADDED_ACLS] = self._answer
 
     async def run(self) -> None:
         """Check until cancelled."""
@@ -110,7 +108,7 @@ class AclWatch:
     async def _ask_peer(self, region: str) -> None:
         # An older release keeps no ledger, and `DirectSource` follows that of a direct source.
         with contextlib.suppress(QueryError):
-            reply = await self._inspector.queries.ask(region, _QUERY, {})
+            reply = await self._inspector.queries.ask(region, query_kinds.ADDED_ACLS, {})
             for key, value in reply["settings"]:
                 try:
                     self._ledger.learn(key, value)

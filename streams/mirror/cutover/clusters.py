@@ -11,6 +11,7 @@ from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
 from streams.links.io.queries import Json
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.model.readiness_rows import AclRow
+from streams.mirror.protocol import query_kinds
 from streams.mirror.rights.changes import AclChanges
 from streams.mirror.rights.comparison import acl_rows, acl_text
 from streams.mirror.rights.ledger import Ledger
@@ -49,15 +50,15 @@ class Clusters:
         self._inspector = inspector
         self._change_log = ChangeLog(log_, self.region, settings.node)
         inspector.queries.handlers |= {
-            "authorizer": self._answer_authorizer,
-            "consumers": self._answer_consumers,
+            query_kinds.AUTHORIZER: self._answer_authorizer,
+            query_kinds.CONSUMERS: self._answer_consumers,
         }
 
     async def authorizer(self, region: str) -> Authorizer | None:
         """See `Log.authorizer`."""
         if region in self.logs:
             return await self.logs[region].authorizer()
-        reply = await self._inspector.queries.ask(region, "authorizer", {})
+        reply = await self._inspector.queries.ask(region, query_kinds.AUTHORIZER, {})
         if "acls" not in reply:
             return None
         acls = [Acl(Resource(resource), *fields) for resource, *fields in reply["acls"]]
@@ -78,7 +79,7 @@ class Clusters:
         """Return the groups that have committed offsets in these topics, except `skipped`."""
         if region not in self.logs:
             query = {"topics": [*topics], "skipped": [*skipped]}
-            reply = await self._inspector.queries.ask(region, "consumers", query)
+            reply = await self._inspector.queries.ask(region, query_kinds.CONSUMERS, query)
             rows = reply.get("offsets", {})  # 0.3.0 tells none, and skips no group
             return {
                 name: Consumer(has_members, names, {(t, p): at for t, p, at in rows.get(name, ())})
@@ -140,9 +141,8 @@ class Clusters:
         visible = [acl for acl in authorizer.acls if self.is_visible(acl, peer)]
         return authorizer._replace(acls=visible)._asdict()
 
-    async def _answer_consumers(self, peer: str, query: Json) -> Json:
-        topics = [name for name in query["topics"] if not self._inspector.refusal(name, peer)]
-        groups = await self.consumers(self.region, topics, {*query.get("skipped", ())})
+    async def _answer_consumers(self, _peer: str, query: Json) -> Json:
+        groups = await self.consumers(self.region, query["topics"], {*query.get("skipped", ())})
         return {
             "groups": {name: (group.has_members, group.topics) for name, group in groups.items()},
             "offsets": {

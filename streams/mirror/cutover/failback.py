@@ -23,6 +23,7 @@ from streams.mirror.model.retention import policies, replay_overrides
 from streams.mirror.model.seams import Reversal, ReversedPartition, StrayWrites
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.positions.records import begun_reversal, due_reversal
+from streams.mirror.protocol import query_kinds
 from streams.mirror.protocol.mirrormaker_records import MirrorMakerTopics, is_mirrormakers
 from streams.mirror.rules.rule import BATCH_BYTES_MAX, SAFEGUARDS
 from streams.mirror.rules.rules import match_rules
@@ -76,7 +77,7 @@ class Failback:
         """Ask the source, given the status of its topics here."""
         query = {"pattern": text, "for_failback": True}
         try:
-            reply = await self._inspector.queries.ask(source, "promoted", query)
+            reply = await self._inspector.queries.ask(source, query_kinds.PROMOTED, query)
         except QueryError as error:
             return Returning(error=str(error))
         if "promoted_ms" not in reply:
@@ -96,7 +97,7 @@ class Failback:
         """Store which empty topics are originals: a rule fills those without any command."""
         query = {"pattern": "*", "for_failback": True}
         try:
-            reply = await self._inspector.queries.ask(source, "promoted", query)
+            reply = await self._inspector.queries.ask(source, query_kinds.PROMOTED, query)
         except QueryError:  # most sources never had a mirror, and may hide its topics
             return
         reversals = {}

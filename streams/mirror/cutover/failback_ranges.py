@@ -11,9 +11,9 @@ from streams.links.io.queries import Json
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.seams import ReversedPartition
+from streams.mirror.protocol import query_kinds
 from streams.mirror.translation.translator import Copy, Translator, described, is_compacted
 
-QUERY: Final = "failback_ranges"
 CUTS: Final = 16  # per partition, so that no checksum takes long
 
 
@@ -37,7 +37,9 @@ async def ask_failback_ranges(
     inspector: Inspector, home: str, tp: TopicPartition, reversal: ReversedPartition
 ) -> FailbackRanges | None:
     """Ask from the survivor; None unless a failback led to its `reversal`. Raises LogError."""
-    reply = await inspector.queries.ask(home, QUERY, {"topic": tp[0], "partition": tp[1]})
+    reply = await inspector.queries.ask(
+        home, query_kinds.FAILBACK_RANGES, {"topic": tp[0], "partition": tp[1]}
+    )
     if "ranges" not in reply:
         return None
     ranges = (EqualOffsets(*row) for row in reply["ranges"])
@@ -48,8 +50,8 @@ async def ask_failback_ranges(
 
 
 async def answer_failback_ranges(log_: Log, translator: Translator, peer: str, query: Json) -> Json:
-    """Answer `QUERY`."""
-    name = translator.inspector.visible(peer, query["topic"])
+    """Answer `FAILBACK_RANGES`."""
+    name = query["topic"]
     topic = described(await log_.inspect_topics([name]), name)
     copy = await translator.copy(Origin(peer, name, int(query["partition"])), topic)
     if copy.reversal is None or not copy.reversal.is_reconciled:

@@ -16,6 +16,7 @@ from streams.mirror.model.seams import Before
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.records import Position, due_reversal, is_position_key
 from streams.mirror.positions.slot_contents import SlotContents
+from streams.mirror.protocol import query_kinds
 from streams.mirror.protocol.units import NO_EPOCH
 from streams.mirror.rules.naming import is_hidden
 from streams.mirror.rules.option import AfterFailback
@@ -63,10 +64,10 @@ class Handovers:
         self.translator = translator
         self.inspector = translator.inspector
         self.inspector.queries.handlers |= {
-            "promoted": self._answer_promoted,
-            "handover": self._answer_handover,
-            "reversal": self._answer_reversal,
-            failback_ranges.QUERY: partial(
+            query_kinds.PROMOTED: self._answer_promoted,
+            query_kinds.HANDOVER: self._answer_handover,
+            query_kinds.REVERSAL: self._answer_reversal,
+            query_kinds.FAILBACK_RANGES: partial(
                 failback_ranges.answer_failback_ranges, log_, translator
             ),
             **TableAnswers(self.inspector).handlers,
@@ -139,8 +140,7 @@ class Handovers:
         }
 
     async def _answer_handover(self, peer: str, query: Json) -> Json:
-        name = self.inspector.visible(peer, query["topic"])
-        return await self._describe_handover(peer, name)
+        return await self._describe_handover(peer, query["topic"])
 
     async def _describe_handover(self, peer: str, name: str) -> Json:
         topic = described(await self._log.inspect_topics([name]), name)

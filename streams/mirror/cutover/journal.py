@@ -12,6 +12,7 @@ from streams.links.io.queries import Json, QueryError
 from streams.mirror.cutover.plan import ENDED, UNDOING, Record, Step
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.model.readiness_rows import LastDrill, RecentCutover
+from streams.mirror.protocol import query_kinds
 from streams.mirror.rights.policy import Hints
 from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
@@ -43,7 +44,7 @@ class Journal:
         self._aborts = view.table(ABORTS)
         self._announcements = view.table(ANNOUNCEMENTS)
         self._inspector = inspector
-        inspector.queries.handlers["cutover"] = self._answer_cutover
+        inspector.queries.handlers[query_kinds.CUTOVER] = self._answer_cutover
 
     def drills(self) -> list[LastDrill]:
         """Return the last drill of each source, with its age."""
@@ -112,7 +113,7 @@ class Journal:
             reply = await self._answer_cutover(source, query)
         else:
             with contextlib.suppress(QueryError):  # the command then undoes its request itself
-                reply = await self._inspector.queries.ask(target, "cutover", query)
+                reply = await self._inspector.queries.ask(target, query_kinds.CUTOVER, query)
         if reply.get("is_aborted"):
             raise AbortedError(topic)
 

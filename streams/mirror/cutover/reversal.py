@@ -26,6 +26,7 @@ from streams.mirror.model.retention import may_have_lost_tombstones
 from streams.mirror.model.seams import Reversal, ReversedPartition
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.positions.records import Position
+from streams.mirror.protocol import query_kinds
 from streams.mirror.rules.fields import make_rule
 from streams.mirror.rules.option import AfterFailback
 from streams.mirror.rules.rule import AT_EARLIEST, Rule, options_after_failback
@@ -112,7 +113,7 @@ class Reverser(Handovers):
             InvalidChangeError: None, or it still mirrors one of them.
         """
         region = self.inspector.region
-        reply = await self.inspector.queries.ask(source, "promoted", {"pattern": text})
+        reply = await self.inspector.queries.ask(source, query_kinds.PROMOTED, {"pattern": text})
         reply["topics"] = sorted({*reply["topics"], *reply.get("taken_back", ())})
         if only:
             reply = {key: sorted({*reply[key]} & {*only}) for key in ("topics", "mirrored")}
@@ -136,7 +137,7 @@ class Reverser(Handovers):
         Raises:
             InvalidChangeError: The two topics do not share the past that the positions claim.
         """
-        reply = await self.inspector.queries.ask(source, "handover", {"topic": topic})
+        reply = await self.inspector.queries.ask(source, query_kinds.HANDOVER, {"topic": topic})
         rule = self._rule(source, topic, reply["options"])
         planned_ms = max(wall_ms(), reply.get("mirrored_ms", 0) + 1)
         descriptions = await self._log.inspect_topics([topic])

@@ -16,7 +16,8 @@ from connectors.log import PartitionOffsets, TopicPartition
 from connectors.timing import now_s, wall_ms
 from connectors.topic_ids import may_be_same
 from schemas.errors import LogError, LogUnavailableError
-from streams.links.io.queries import Json, Queries
+from streams.links.io.queries import Json
+from streams.links.query_kind import QueryKind
 from streams.mirror.doctor.comparison import CopyComparison, Counts, IncomparableError
 from streams.mirror.doctor.excerpts import PartitionPair, Side
 from streams.mirror.doctor.groups import read_groups
@@ -29,6 +30,7 @@ from streams.mirror.doctor.report import (
     Start,
     records,
 )
+from streams.mirror.inspection.gated_queries import GatedQueries
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.inspection.purges import confirm_purges
 from streams.mirror.mirrormaker.takeover import Takeover
@@ -53,16 +55,23 @@ OnProgress = Callable[[int, int], None]
 """Told how many partitions are done, and how many there are."""
 
 
-class _LocalQueries(Queries):
+def _no_refusal(*_: object) -> str:
+    """The doctor reads both clusters with the operator's own logins, and stores nothing."""
+    return ""
+
+
+class _LocalQueries(GatedQueries):
     """Asks an inspector in this process."""
 
     def __init__(self, answerer: Inspector) -> None:
-        super().__init__(Lease.within_process())
+        super().__init__(Lease.within_process(), _no_refusal)
         self._answerer = answerer
 
-    async def ask(self, region: str, kind: str, arguments: Json, timeout_s: float = 0) -> Json:
+    async def ask(
+        self, region: str, kind: QueryKind, arguments: Json, timeout_s: float = 0
+    ) -> Json:
         del timeout_s
-        return await self._answerer.queries.handlers[kind](region, arguments)
+        return await self._answerer.queries.answer(region, kind, arguments)
 
 
 class Examination:
@@ -72,11 +81,10 @@ class Examination:
         self.report = FlowReport(window or 0)
         self.preview = Preview(flow, self.report)
         self._flow = flow
-        self._source = Inspector(
-            flow.source, flow.source_log, Queries(Lease.within_process()), lambda *_: ""
-        )
+        source_queries = GatedQueries(Lease.within_process(), _no_refusal)
+        self._source = Inspector(flow.source, flow.source_log, source_queries)
         queries = _LocalQueries(self._source)
-        self._target = Inspector(flow.settings.region, flow.target_log, queries, lambda *_: "")
+        self._target = Inspector(flow.settings.region, flow.target_log, queries)
         self._takeover = Takeover(flow.target_log, self._target, cache_s=math.inf)
         self._readers: dict[TopicPartition, list[GroupPosition]] = defaultdict(list)
 

@@ -9,10 +9,10 @@ from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogUnavailableError
 from schemas.registry import Record
 from streams import topics as own_topics
-from streams.links.io.queries import Queries
 from streams.mirror.doctor.report import FlowReport
 from streams.mirror.groups.homes import Home, Homes
 from streams.mirror.groups.stored_homes import StoredHomes
+from streams.mirror.inspection.gated_queries import GatedQueries
 from streams.mirror.inspection.inspector import Inspector, or_raise
 from streams.mirror.mirrormaker.control_topic import control_spec
 from streams.mirror.model.marks import Loop, loop_text
@@ -125,7 +125,8 @@ class Preview:
         self._ownership = TopicOwnership(
             log_, MarkStore(view, self._rules, no_regions), flow.source, self._source_ids
         )
-        inspector = Inspector(settings.region, log_, Queries(Lease.within_process()), lambda *_: "")
+        queries = GatedQueries(Lease.within_process(), lambda *_: "")  # nobody asks them
+        inspector = Inspector(settings.region, log_, queries)
         self._provisioner = Provisioner(
             log_,
             self._ownership,

@@ -23,7 +23,8 @@ from streams.mirror.groups.origin_offsets import translate_group
 from streams.mirror.groups.rotation import Rotation
 from streams.mirror.groups.rounds import Rounds
 from streams.mirror.groups.sent_reports import SentReports
-from streams.mirror.groups.state_check import INTERNAL_ENDS, answer_internal_ends
+from streams.mirror.groups.state_check import answer_internal_ends
+from streams.mirror.protocol import query_kinds
 from streams.mirror.translation.translator import Translator
 from streams.ownership.assignment import Share
 
@@ -80,8 +81,8 @@ class HomeGroups:
         self._share: Share | None = None  # of the last poll
         self._reports = SentReports()
         handlers = translator.inspector.queries.handlers
-        handlers["groups"] = self._answer
-        handlers[INTERNAL_ENDS] = partial(answer_internal_ends, log_, translator)
+        handlers[query_kinds.GROUPS] = self._answer
+        handlers[query_kinds.INTERNAL_ENDS] = partial(answer_internal_ends, log_, translator)
 
     async def look(self, patterns: Sequence[str] = ("*",), *, is_poll: bool = False) -> None:
         """Read what groups have committed by now; raises LogError.

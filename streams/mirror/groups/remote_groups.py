@@ -8,6 +8,7 @@ from connectors.timing import now_s
 from streams.links.io.queries import Json, Queries
 from streams.mirror.groups.home_positions import HomeGroup, merge_replies
 from streams.mirror.groups.homes import matches
+from streams.mirror.protocol import query_kinds
 from streams.ownership.assignment import Share
 
 ANSWER_S: Final = 10.0
@@ -64,7 +65,7 @@ class RemoteGroups:
         arguments["knows_protocols"] = True
         if busy:
             arguments["busy"] = busy
-        replies = await self._queries.ask_all(region, "groups", arguments, ANSWER_S)
+        replies = await self._queries.ask_all(region, query_kinds.GROUPS, arguments, ANSWER_S)
         if not is_fresh and _lacks_a_share(replies):  # then each node reads all groups
             self._lacking_a_share.add(region)
             return await self._query(region, patterns, is_fresh=True)

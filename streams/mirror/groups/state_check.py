@@ -6,7 +6,7 @@ the other, it would go on from an older state, and never process the difference 
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from connectors.log import Log, PartitionOffsets, TopicDescription
 from schemas.errors import LogError
@@ -18,9 +18,8 @@ from streams.mirror.inspection.inspector import LogRange, or_raise
 from streams.mirror.model.copy_status import PAUSED, STOPPED
 from streams.mirror.model.group_rows import StreamsTopic
 from streams.mirror.model.origin import Origin
+from streams.mirror.protocol import query_kinds
 from streams.mirror.translation.translator import Translator, described
-
-INTERNAL_ENDS: Final = "internal_ends"  # a kind of query
 
 
 class _NotArrivedError(LogError):
@@ -126,7 +125,9 @@ class StateCheck:
         if arrival.error:
             return
         try:
-            reply = await self._inspector.queries.ask(home, INTERNAL_ENDS, {"topic": topic.name})
+            reply = await self._inspector.queries.ask(
+                home, query_kinds.INTERNAL_ENDS, {"topic": topic.name}
+            )
         except LogError as error:
             arrival.error = f"could not be checked: {error}"
             return

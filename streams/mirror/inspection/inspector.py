@@ -1,7 +1,7 @@
 """Looks at the topics of any region: ours in Kafka, the others' through their nodes.
 
-Nothing crosses the link of a topic that may not go to the asking region. Only `page` carries
-records; the rest is metadata and hashes.
+No handler here sees a topic that may not go to the asking region: see `GatedQueries`. Only `page`
+carries records; the rest is metadata and hashes.
 """
 
 import asyncio
@@ -23,14 +23,15 @@ from connectors.batches.record_batch import pieces, read_header, read_records
 from connectors.log import Log, LogRecord, PartitionOffsets, TopicDescription, TopicPartition
 from connectors.stalls import stall_timeout
 from connectors.timing import now_s
-from schemas.errors import LogError, LogUnavailableError, ResidencyError
-from streams.links.io.queries import Json, Queries
+from schemas.errors import LogError, LogUnavailableError
+from streams.links.io.queries import Json
 from streams.mirror.inspection.alignment import Digest, Window
 from streams.mirror.inspection.checksums import Checksum, checksum
+from streams.mirror.inspection.gated_queries import GatedQueries
 from streams.mirror.inspection.hashing import WHOLE, Hashing
 from streams.mirror.inspection.own_ids import without_registry
 from streams.mirror.inspection.reader_acls import readers
-from streams.mirror.rules.topic_gate import Use
+from streams.mirror.protocol import query_kinds
 
 RECORDS_MAX: Final = 100_000  # of one window
 BYTES_PER_RECORD: Final = 2_000  # a window of larger records holds fewer
@@ -80,10 +81,11 @@ async def bounds_of(log_: Log, tps: Collection[TopicPartition]) -> Bounds:
 
 
 class Inspector:
-    """Asks and answers. All methods raise `LogError`.
+    """An inspector reads our topics, asks other regions about theirs, and answers them.
+
+    All methods raise `LogError`.
 
     Args:
-        gate: See `TopicGate.refusal`.
         add_own_ids: See `OwnIds.add_to`.
     """
 
@@ -91,37 +93,29 @@ class Inspector:
         self,
         region: str,
         log_: Log,
-        queries: Queries,
-        gate: Callable[[str, str, Use], str],
+        queries: GatedQueries,
         add_own_ids: Callable[[str, str, Hashing], Awaitable[Hashing]] = without_registry,
     ) -> None:
         self.region = region
         self.queries = queries
-        self._gate = gate
         self.add_own_ids = add_own_ids
         self._log = log_
         queries.handlers |= {
-            "window": self._answer_window,
-            "page": self._answer_page,
-            "bounds": self._answer_bounds,
-            "offsets_at": self._answer_offsets_at,
-            "checksum": self._answer_checksum,
-            "partitions": self._answer_partitions,
-            "absent": self._answer_absent,
-            "describe": self._answer_describe,
-            "readers": self._answer_readers,
-            "retained": self._answer_retained,
+            query_kinds.WINDOW: self._answer_window,
+            query_kinds.PAGE: self._answer_page,
+            query_kinds.BOUNDS: self._answer_bounds,
+            query_kinds.OFFSETS_AT: self._answer_offsets_at,
+            query_kinds.CHECKSUM: self._answer_checksum,
+            query_kinds.PARTITIONS: self._answer_partitions,
+            query_kinds.ABSENT: self._answer_absent,
+            query_kinds.DESCRIBE: self._answer_describe,
+            query_kinds.READERS: self._answer_readers,
+            query_kinds.RETAINED: self._answer_retained,
         }
 
     def refusal(self, topic: str, peer: str) -> str:
         """Return why a region may learn nothing about one of our topics; empty if it may."""
-        return self._gate(topic, peer, Use.SUMMARY)
-
-    def visible(self, peer: str, topic: object) -> str:
-        """Return the topic that a region's query names; raises ResidencyError."""
-        if refusal := self.refusal(str(topic), peer):
-            raise ResidencyError(refusal)
-        return str(topic)
+        return self.queries.refusal(topic, peer)
 
     async def window(self, region: str, range_: LogRange, limit: int = RECORDS_MAX) -> Window:
         """Return digests of about the first `limit` records that still exist in a range.
@@ -150,7 +144,7 @@ class Inspector:
             "hashing": hashing.to_json(),
             "is_proposal": is_proposal,
         }
-        reply = await self.queries.ask(region, "window", query)
+        reply = await self.queries.ask(region, query_kinds.WINDOW, query)
         window = Window([Digest(*fields) for fields in reply["records"]], reply["unread_offsets"])
         return window, Hashing.from_json(reply.get("hashing"))
 
@@ -171,7 +165,7 @@ class Inspector:
     async def page(self, region: str, range_: LogRange) -> Page:
         """Return about `PAGE_BYTES` of the records that still exist in a range."""
         if region != self.region:
-            reply = await self.queries.ask(region, "page", {"range": range_})
+            reply = await self.queries.ask(region, query_kinds.PAGE, {"range": range_})
             decoded = [*map(base64.b64decode, reply["batches"])]
             return Page(decoded, reply["next_offset"], reply["is_last"])
         range_ = await self.existing(range_)
@@ -199,7 +193,7 @@ class Inspector:
         """Return where a partition starts and ends."""
         if region != self.region:
             arguments = {"range": LogRange(topic, partition, 0)}
-            reply = await self.queries.ask(region, "bounds", arguments)
+            reply = await self.queries.ask(region, query_kinds.BOUNDS, arguments)
             return PartitionOffsets(*(reply[name] for name in PartitionOffsets._fields))
         return or_raise((await self._log.partition_offsets([(topic, partition)]))[topic, partition])
 
@@ -209,7 +203,7 @@ class Inspector:
         """Return for each time the first offset that is not older, or else the end."""
         if region != self.region:
             arguments = {"range": LogRange(topic, partition, 0), "times_ms": times_ms}
-            return [*(await self.queries.ask(region, "offsets_at", arguments))["offsets"]]
+            return [*(await self.queries.ask(region, query_kinds.OFFSETS_AT, arguments))["offsets"]]
         return [
             (await self._log.offsets_at(topic, {partition: max(0, int(time_ms))}))[partition]
             for time_ms in times_ms
@@ -262,7 +256,7 @@ class Inspector:
         """See `checksums.checksum`. Another region does not tell its ids."""
         if region != self.region:
             arguments = {"range": range_, "without_ids": without_ids}
-            reply = await self.queries.ask(region, "checksum", arguments, CHECKSUM_S)
+            reply = await self.queries.ask(region, query_kinds.CHECKSUM, arguments, CHECKSUM_S)
             return Checksum(reply["sum"], set())
         topic, partition, start, end = range_
         offsets = (start, end or 0)
@@ -271,7 +265,8 @@ class Inspector:
     async def partitions(self, region: str, topics: Sequence[str]) -> list[Json]:
         """Return topic id, start and high watermark of each partition that reports them."""
         if region != self.region:
-            return [*(await self.queries.ask(region, "partitions", {"topics": topics}))["rows"]]
+            reply = await self.queries.ask(region, query_kinds.PARTITIONS, {"topics": topics})
+            return [*reply["rows"]]
         described = await self._log.inspect_topics(topics)
         topic_ids = {
             (name, partition): description.info.topic_id
@@ -288,14 +283,15 @@ class Inspector:
     async def absent(self, region: str, topics: Collection[str]) -> set[str]:
         """Return the topics that do not exist; one that may only be hidden is not among them."""
         if region != self.region:
-            reply = await self.queries.ask(region, "absent", {"topics": [*topics]})
+            reply = await self.queries.ask(region, query_kinds.ABSENT, {"topics": [*topics]})
             return {*topics}.intersection(reply["topics"])
         return {*topics}.difference(await self._log.inspect_topics([*topics]) if topics else ())
 
     async def describe(self, region: str, topic: str) -> Json:
         """Return a topic's effective settings, replicas and partitions."""
         if region != self.region:
-            return {**(await self.queries.ask(region, "describe", {"topic": topic}))["topic"]}
+            reply = await self.queries.ask(region, query_kinds.DESCRIBE, {"topic": topic})
+            return {**reply["topic"]}
         description = (await self._log.inspect_topics([topic])).get(topic)
         if not isinstance(description, TopicDescription):
             raise description or LogUnavailableError(f"{region} has no topic {topic}")
@@ -311,25 +307,26 @@ class Inspector:
     async def readers(self, region: str, topic: str) -> list[Json]:
         """Return the ACLs that allow or deny reading a topic."""
         if region != self.region:
-            return [*(await self.queries.ask(region, "readers", {"topic": topic}))["acls"]]
+            reply = await self.queries.ask(region, query_kinds.READERS, {"topic": topic})
+            return [*reply["acls"]]
         return readers(await self._log.topic_acls(), topic)
 
-    async def _answer_describe(self, peer: str, query: Json) -> Json:
-        return {"topic": await self.describe(self.region, self.visible(peer, query["topic"]))}
+    async def _answer_describe(self, _peer: str, query: Json) -> Json:
+        return {"topic": await self.describe(self.region, query["topic"])}
 
-    async def _answer_readers(self, peer: str, query: Json) -> Json:
-        return {"acls": await self.readers(self.region, self.visible(peer, query["topic"]))}
+    async def _answer_readers(self, _peer: str, query: Json) -> Json:
+        return {"acls": await self.readers(self.region, query["topic"])}
 
-    async def _answer_bounds(self, peer: str, query: Json) -> Json:
-        return (await self.bounds(self.region, *self._permitted(peer, query)[:2]))._asdict()
+    async def _answer_bounds(self, _peer: str, query: Json) -> Json:
+        return (await self.bounds(self.region, *_range_of(query)[:2]))._asdict()
 
-    async def _answer_offsets_at(self, peer: str, query: Json) -> Json:
-        topic, partition, *_ = self._permitted(peer, query)
+    async def _answer_offsets_at(self, _peer: str, query: Json) -> Json:
+        topic, partition, *_ = _range_of(query)
         return {"offsets": await self.offsets_at(self.region, topic, partition, query["times_ms"])}
 
-    async def _answer_retained(self, peer: str, query: Json) -> Json:
+    async def _answer_retained(self, _peer: str, query: Json) -> Json:
         """Give each partition's first offset that has not expired; see `TrimCheck`."""
-        topic, numbers = self.visible(peer, query["topic"]), query["partitions"]
+        topic, numbers = query["topic"], query["partitions"]
         if query["since_ms"] is None:
             offsets = await self._log.start_offsets(topic, numbers)
         else:
@@ -338,34 +335,30 @@ class Inspector:
         return {"offsets": [offsets[number] for number in numbers]}
 
     async def _answer_window(self, peer: str, query: Json) -> Json:
-        range_ = self._permitted(peer, query)
+        range_ = _range_of(query)
         hashing = Hashing.from_json(query.get("hashing"))
         if query.get("is_proposal"):
             hashing = await self.add_own_ids(peer, range_.topic, hashing)
         window = await self.own_window(range_, min(query["limit"], RECORDS_MAX), hashing)
         return window._asdict() | {"hashing": hashing.to_json()}
 
-    async def _answer_page(self, peer: str, query: Json) -> Json:
-        range_ = self._permitted(peer, query)
-        if refusal := self._gate(range_.topic, peer, Use.RECORDS):
-            raise ResidencyError(refusal)
+    async def _answer_page(self, _peer: str, query: Json) -> Json:
+        range_ = _range_of(query)
         page = await self.page(self.region, range_)
         return page._asdict() | {"batches": [base64.b64encode(b).decode() for b in page.batches]}
 
-    async def _answer_checksum(self, peer: str, query: Json) -> Json:
-        range_ = self._permitted(peer, query)
+    async def _answer_checksum(self, _peer: str, query: Json) -> Json:
+        range_ = _range_of(query)
         own = await self.checksum(self.region, range_, without_ids=query["without_ids"])
         return {"sum": own.sum}
 
-    async def _answer_partitions(self, peer: str, query: Json) -> Json:
-        topics = [topic for topic in map(str, query["topics"]) if not self.refusal(topic, peer)]
-        return {"rows": await self.partitions(self.region, topics)}
+    async def _answer_partitions(self, _peer: str, query: Json) -> Json:
+        return {"rows": await self.partitions(self.region, query["topics"])}
 
-    async def _answer_absent(self, peer: str, query: Json) -> Json:
-        topics = [topic for topic in map(str, query["topics"]) if not self.refusal(topic, peer)]
-        return {"topics": sorted(await self.absent(self.region, topics))}
+    async def _answer_absent(self, _peer: str, query: Json) -> Json:
+        return {"topics": sorted(await self.absent(self.region, query["topics"]))}
 
-    def _permitted(self, peer: str, query: Json) -> LogRange:
-        topic, partition, start, end = query["range"]
-        name = self.visible(peer, topic)
-        return LogRange(name, int(partition), int(start), None if end is None else int(end))
+
+def _range_of(query: Json) -> LogRange:
+    topic, partition, start, end = query["range"]
+    return LogRange(topic, int(partition), int(start), None if end is None else int(end))

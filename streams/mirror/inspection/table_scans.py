@@ -19,9 +19,8 @@ from streams.links.io.queries import Json
 from streams.mirror.inspection.hashing import LEGACY, Hashing
 from streams.mirror.inspection.inspector import Inspector, LogRange
 from streams.mirror.inspection.table_sum import TablePass, TableSum, Terms, key_hash
+from streams.mirror.protocol import query_kinds
 
-QUERY: Final = "table_sum"
-LEGACY_QUERY: Final = "table"  # of release 0.5.0
 ANSWER_S: Final = 5.0
 KEPT_S: Final = 90.0
 KEPT_MAX: Final = 8
@@ -122,7 +121,7 @@ class RemoteScan:
     """A `TableScan` in another region."""
 
     def __init__(self, inspector: Inspector, region: str, range_: LogRange, terms: Terms) -> None:
-        self._ask = partial(inspector.queries.ask, region, QUERY)
+        self._ask = partial(inspector.queries.ask, region, query_kinds.TABLE_SUM)
         self._query = {
             "range": range_,
             "hashing": terms.hashing.to_json(),
@@ -146,16 +145,16 @@ class TableAnswers:
     """Answers other regions' queries for the sums of our tables."""
 
     def __init__(self, inspector: Inspector) -> None:
-        self._inspector = inspector
         self._read = partial(own_records, inspector)
         self._scans = Unfinished[TableScan]()
-        self.handlers = {QUERY: self._answer, LEGACY_QUERY: self._answer_legacy}
+        self.handlers = {
+            query_kinds.TABLE_SUM: self._answer,
+            query_kinds.TABLE: self._answer_legacy,
+        }
 
     async def _answer(self, peer: str, query: Json) -> Json:
         topic, partition, start, end = query["range"]
-        range_ = LogRange(
-            self._inspector.visible(peer, topic), int(partition), int(start), int(end)
-        )
+        range_ = LogRange(topic, int(partition), int(start), int(end))
         hashing = Hashing.from_json(query["hashing"])
         terms = Terms(hashing, query["since_ms"], frozenset(query["left_out"]))
         key = (peer, range_, terms)
@@ -165,8 +164,7 @@ class TableAnswers:
             self._scans.keep(key, scan)
         return {"sum": total}
 
-    async def _answer_legacy(self, peer: str, query: Json) -> Json:
-        topic = self._inspector.visible(peer, query["topic"])
-        whole = LogRange(topic, int(query["partition"]), 0)
+    async def _answer_legacy(self, _peer: str, query: Json) -> Json:
+        whole = LogRange(query["topic"], int(query["partition"]), 0)
         scan = TableScan(self._read, whole, Terms(LEGACY, query["since_ms"]))
         return {"sum": await scan.advance(math.inf)}  # the query's own timeout ends it

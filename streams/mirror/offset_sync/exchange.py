@@ -63,7 +63,7 @@ class GroupSender:
         self._sent_homes: list[Home] = []
         queries = groups.queries
         self._server = QueryServer(
-            peer, queries.handlers, lambda reply: send(answer(reply=reply)), lease=queries.lease
+            peer, queries.answer, lambda reply: send(answer(reply=reply)), lease=queries.lease
         )
 
     def on_request(self, message: Record) -> None:

@@ -26,6 +26,7 @@ from streams.mirror.groups.home_groups import HomeGroups
 from streams.mirror.groups.home_positions import HomeGroup
 from streams.mirror.groups.homes import Home
 from streams.mirror.groups.stored_homes import HOMES
+from streams.mirror.inspection.gated_queries import GatedQueries
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.origin import Origin
@@ -33,6 +34,7 @@ from streams.mirror.model.origin_rules import no_regions
 from streams.mirror.offset_sync.group_sync import LOOK_S
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.slot_contents import SlotContents
+from streams.mirror.protocol import query_kinds
 from streams.mirror.rights.ledger import ADDED_ACLS
 from streams.mirror.routes.fallback import take_from_kafka
 from streams.mirror.routes.restore import LostTopics
@@ -104,8 +106,8 @@ class DirectSource:
         self._slot_count = 1
         self._slot_reader = SlotReader(source_log)
         self._slots: dict[tuple[str, int], SlotContents] = {}  # read for this look at the groups
-        self._queries = Queries(Lease.within_process())
-        inspector = Inspector(source, source_log, self._queries, self._refusal)
+        self._queries = GatedQueries(Lease.within_process(), self._refusal)
+        inspector = Inspector(source, source_log, self._queries)
         translator = Translator(
             Workload(source_log),
             self._read_slot,
@@ -116,10 +118,10 @@ class DirectSource:
         )
         self._groups = HomeGroups(source, source_log, mirror.homes, translator, self._select)
         self._handovers = Handovers(source_log, self._source_rules, translator)
-        self._all_groups = self._queries.handlers["groups"]
-        self._queries.handlers["groups"] = self._answer_groups
-        self._all_promoted = self._queries.handlers["promoted"]
-        self._queries.handlers["promoted"] = self._answer_promoted
+        self._all_groups = self._queries.handlers[query_kinds.GROUPS]
+        self._queries.handlers[query_kinds.GROUPS] = self._answer_groups
+        self._all_promoted = self._queries.handlers[query_kinds.PROMOTED]
+        self._queries.handlers[query_kinds.PROMOTED] = self._answer_promoted
         self._is_denied = False  # the source's `dwcp.mirror`
         self._retry = Wakeup()
         self._lost = LostTopics(mirror, source, source_log)
@@ -274,8 +276,6 @@ async def _connect(asker: Queries, asker_region: str, answerer: Queries, region:
 
     client = QueryClient(region, send)
     lease = Lease.within_process()
-    server = QueryServer(
-        asker_region, answerer.handlers, client.on_reply, lease, client.on_progress
-    )
+    server = QueryServer(asker_region, answerer.answer, client.on_reply, lease, client.on_progress)
     with asker.connected(region, client):
         await server.run()

@@ -19,6 +19,7 @@ from streams.mirror.positions.records import (
     is_position_key,
     read_positions,
 )
+from streams.mirror.protocol import query_kinds
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from streams.mirror.stranded.appender import (
@@ -151,7 +152,9 @@ class Reconciler:
 
     async def _confirm(self, home: str, divergence: Divergence) -> None:
         """The request comes from a client, so ask the home whether these records are stranded."""
-        reply = await self._inspector.queries.ask(home, "reversal", {"topic": divergence.topic})
+        reply = await self._inspector.queries.ask(
+            home, query_kinds.REVERSAL, {"topic": divergence.topic}
+        )
         reversal = Reversal.from_json(reply["reversal"]) if reply["reversal"] else None
         stored = reversal and reversal.partition(reversal[:2], divergence.partition)
         runs = [stored[:3], *(stray[:3] for stray in stored.strays)] if stored else []
@@ -181,7 +184,9 @@ class Reconciler:
             if key in self._rules.same_named or key in self._rules.taken_back:
                 return self._rules.rule_of(home, name) or Rule(home, name)
             if divergence.stray:  # in a topic that was created here
-                reply = await self._inspector.queries.ask(home, "reversal", {"topic": name})
+                reply = await self._inspector.queries.ask(
+                    home, query_kinds.REVERSAL, {"topic": name}
+                )
                 if reply.get("is_mirrored"):
                     return Rule(home, name, same_name=True, schema_ids=reply["schema_ids"])
         raise InvalidChangeError("topic", name, f"name one that was promoted here from {home}")

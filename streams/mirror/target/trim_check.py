@@ -15,6 +15,7 @@ from schemas.errors import LogError
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.inspection.purges import confirm_purges
 from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.protocol import query_kinds
 from streams.mirror.target.evidence import Trimmed
 from streams.mirror.target.partition import Partition
 from streams.mirror.target.task import MirrorTask
@@ -102,7 +103,7 @@ class TrimCheck:
             if retention_ms is None
             else max(0, wall_ms() - retention_ms + CLOCK_SKEW_MS),
         }
-        reply = await self._inspector.queries.ask(topic.rule.source, "retained", query)
+        reply = await self._inspector.queries.ask(topic.rule.source, query_kinds.RETAINED, query)
         for (partition, offset), retained in zip(
             first_offsets.items(), reply["offsets"], strict=True
         ):

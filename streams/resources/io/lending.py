@@ -20,6 +20,7 @@ from schemas.errors import InvalidChangeError, WriterFencedError
 from streams.consensus.commands import NUMBER_MAX
 from streams.consensus.io.own_keys import OwnKeys
 from streams.links.io.queries import Json, Queries
+from streams.links.query_kind import QueryKind, Reveals
 from streams.resources import account
 from streams.resources.account import (
     ACCOUNTS,
@@ -34,6 +35,9 @@ PUBLISH_S: Final = 1.0
 ATTEMPTS: Final = 50
 NAME_CHARS_MAX: Final = 256  # as JSON, so that a full account fits one consensus value
 UNKNOWN_KIND: Final = "?"  # any kind will do for a release; nodes up to 0.4.0 refuse an empty one
+_RESERVE: Final = QueryKind("resource-reserve", Reveals.NOTHING_RESTRICTED)
+_RELEASE: Final = QueryKind("resource-release", Reveals.NOTHING_RESTRICTED)
+_LENDER: Final = QueryKind("resource-lender", Reveals.NOTHING_RESTRICTED)
 
 
 class Request(NamedTuple):
@@ -63,9 +67,9 @@ class Lending:
         self._queries = queries
         self._updating = asyncio.Lock()  # only saves conflicts; the key's version decides
         queries.handlers |= {
-            "resource-reserve": self._on_reserve,
-            "resource-release": self._on_release,
-            "resource-lender": self._on_lender,
+            _RESERVE: self._on_reserve,
+            _RELEASE: self._on_release,
+            _LENDER: self._on_lender,
         }
 
     async def grant(self, name: str, lender: str, ttl_s: float, regions: Collection[str]) -> Json:
@@ -119,11 +123,11 @@ class Lending:
         chosen = await self._lender_of(request)
         if chosen not in (None, lender):
             return {"granted_by": chosen}
-        reply = await self._ask(lender, "reserve", request, ttl_s=ttl_s, is_new=chosen is None)
+        reply = await self._ask(lender, _RESERVE, request, ttl_s=ttl_s, is_new=chosen is None)
         if "refusal" in reply:
             text = f"{lender} does not grant {request.amount} {request.kind}: {reply['message']}"
             raise GrantRefusedError(reply["refusal"], text)
-        chosen = (await self._ask(request.borrower, "lender", request, propose=lender))["lender"]
+        chosen = (await self._ask(request.borrower, _LENDER, request, propose=lender))["lender"]
         if chosen != lender:
             await self._release(request, lender)
             return {"granted_by": chosen}
@@ -131,11 +135,11 @@ class Lending:
 
     async def _release(self, request: Request, lender: str) -> bool:
         """End a grant; returns whether it still held."""
-        return bool((await self._ask(lender, "release", request))["released"])
+        return bool((await self._ask(lender, _RELEASE, request))["released"])
 
     async def _lender_of(self, request: Request) -> str | None:
         """Return the region that has granted a request, if any."""
-        reply = await self._ask(request.borrower, "lender", request, propose=None)
+        reply = await self._ask(request.borrower, _LENDER, request, propose=None)
         lender: str | None = reply["lender"]
         return lender
 
@@ -171,10 +175,10 @@ class Lending:
     async def _offered(self, lender: str, kind: str) -> int:
         return account.offered_amount(await self.document(f"offers/{lender}/{kind}"))
 
-    async def _ask(self, region: str, step: str, request: Request, **arguments: Any) -> Json:
-        kind, query = f"resource-{step}", {"request": request._asdict(), **arguments}
+    async def _ask(self, region: str, kind: QueryKind, request: Request, **arguments: Any) -> Json:
+        query = {"request": request._asdict(), **arguments}
         if region == self.region:
-            return await self._queries.handlers[kind](region, query)
+            return await self._queries.answer(region, kind, query)
         return await self._queries.ask(region, kind, query)
 
     async def _on_reserve(self, peer: str, query: Json) -> Json:

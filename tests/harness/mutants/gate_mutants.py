@@ -5,6 +5,7 @@ from typing import Final
 from tests.harness.mutants.planting import Mutant
 
 _TOPICS: Final = "simulation/test_topic_ways_out.py"
+_QUERIES: Final = "simulation/test_query_gate.py"
 _COPIES: Final = "simulation/test_restricted_copies.py"
 _TAKEOVERS: Final = "simulation/network/service_logs/test_log_takeovers.py"
 _WEB: Final = "simulation/network/test_web_residency.py"
@@ -188,101 +189,65 @@ UNGATED: Final = {
         '""',
     ): ("simulation/test_mirror_doctor.py", "test_a_topic_that_residency_keeps_back_is_reported"),
     Mutant(
+        "gate: the server of queries",
+        "streams.links.io.queries:Queries.answer",
+        "kind.reveals.is_checked_by_server",
+        "False",
+    ): (_QUERIES, "test_a_query_about_a_kept_topic_is_refused"),
+    Mutant(
+        "gate: a query's topic",
+        "streams.mirror.inspection.gated_queries:GatedQueries._permitted_part",
+        'self._checked(query["topic"], peer, Use.SUMMARY)',
+        'query["topic"]',
+    ): (_QUERIES, "test_a_query_about_a_kept_topic_is_refused"),
+    Mutant(
+        "gate: a query's range",
+        "streams.mirror.inspection.gated_queries:GatedQueries._permitted_part",
+        "self._checked(topic, peer, Use.SUMMARY)",
+        "topic",
+    ): (_QUERIES, "test_a_query_about_a_kept_topic_is_refused"),
+    Mutant(
+        "gate: a query's list of topics",
+        "streams.mirror.inspection.gated_queries:GatedQueries._permitted_part",
+        "self.refusal(topic, peer)",
+        '""',
+    ): (_QUERIES, "test_a_list_leaves_a_kept_topic_out"),
+    Mutant(
         "gate: stranded records",
-        "streams.mirror.inspection.inspector:Inspector._answer_page",
-        "self._gate(range_.topic, peer, Use.RECORDS)",
-        '""',
-    ): (_TOPICS, "test_stranded_records_stay_although_their_hashes_may_go"),
+        "streams.mirror.inspection.gated_queries:GatedQueries._permitted_part",
+        "self._checked(topic, peer, Use.RECORDS)",
+        "pass",
+    ): (_QUERIES, "test_stranded_records_stay_although_their_hashes_may_go"),
     Mutant(
-        "gate: hashes, checksums, bounds, offsets by time",
-        "streams.mirror.inspection.inspector:Inspector._permitted",
-        "self.visible(peer, topic)",
-        "topic",
-    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[window]"),
-    Mutant(
-        "gate: settings",
-        "streams.mirror.inspection.inspector:Inspector._answer_describe",
-        'self.visible(peer, query["topic"])',
-        'query["topic"]',
-    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[describe]"),
-    Mutant(
-        "gate: readers",
-        "streams.mirror.inspection.inspector:Inspector._answer_readers",
-        'self.visible(peer, query["topic"])',
-        'query["topic"]',
-    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[readers]"),
-    Mutant(
-        "gate: retained offsets",
-        "streams.mirror.inspection.inspector:Inspector._answer_retained",
-        'self.visible(peer, query["topic"])',
-        'query["topic"]',
-    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[retained]"),
-    Mutant(
-        "gate: partitions",
-        "streams.mirror.inspection.inspector:Inspector._answer_partitions",
-        "self.refusal(topic, peer)",
-        '""',
-    ): (_TOPICS, "test_a_list_leaves_the_topic_out[partitions]"),
-    Mutant(
-        "gate: absent topics",
-        "streams.mirror.inspection.inspector:Inspector._answer_absent",
-        "self.refusal(topic, peer)",
-        '""',
-    ): (_TOPICS, "test_a_list_leaves_the_topic_out[absent]"),
-    Mutant(
-        "gate: table scans",
-        "streams.mirror.inspection.table_scans:TableAnswers._answer",
-        "self._inspector.visible(peer, topic)",
-        "topic",
-    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[table_sum]"),
-    Mutant(
-        "gate: table scans for older nodes",
-        "streams.mirror.inspection.table_scans:TableAnswers._answer_legacy",
-        'self._inspector.visible(peer, query["topic"])',
-        'query["topic"]',
-    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[table]"),
-    Mutant(
-        "gate: handover",
-        "streams.mirror.cutover.handover:Handovers._answer_handover",
-        'self.inspector.visible(peer, query["topic"])',
-        'query["topic"]',
-    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[handover]"),
+        "gate: added ACLs",
+        "streams.mirror.cutover.acl_watch:AclWatch._answer",
+        "self._clusters.is_visible(entry.acl, peer)",
+        "True",
+    ): (_QUERIES, "test_a_list_leaves_a_kept_topic_out"),
     Mutant(
         "gate: topics of a failback",
         "streams.mirror.cutover.handover:Handovers._answer_promoted",
         "self.inspector.refusal(name, peer)",
         '""',
-    ): (_TOPICS, "test_a_list_leaves_the_topic_out[promoted]"),
-    Mutant(
-        "gate: failback ranges",
-        "streams.mirror.cutover.failback_ranges:answer_failback_ranges",
-        'translator.inspector.visible(peer, query["topic"])',
-        'query["topic"]',
-    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[failback_ranges]"),
-    Mutant(
-        "gate: consumers and their offsets",
-        "streams.mirror.cutover.clusters:Clusters._answer_consumers",
-        "self._inspector.refusal(name, peer)",
-        '""',
-    ): (_TOPICS, "test_a_list_leaves_the_topic_out[consumers]"),
+    ): (_QUERIES, "test_a_list_leaves_a_kept_topic_out"),
     Mutant(
         "gate: ACLs",
         "streams.mirror.cutover.clusters:Clusters.is_visible",
         "self._inspector.refusal(acl.name.removeprefix(PREFIX), peer)",
         '""',
-    ): (_TOPICS, "test_a_list_leaves_the_topic_out[authorizer]"),
+    ): (_QUERIES, "test_a_list_leaves_a_kept_topic_out"),
     Mutant(
         "gate: metadata of group offsets",
         "streams.mirror.groups.home_groups:HomeGroups._visible_to",
         "refusal(position.name, peer)",
         '""',
-    ): (_TOPICS, "test_a_list_leaves_the_topic_out[groups]"),
+    ): (_QUERIES, "test_a_list_leaves_a_kept_topic_out"),
     Mutant(
         "gate: ends of Kafka Streams topics",
         "streams.mirror.groups.state_check:answer_internal_ends",
         "translator.inspector.refusal(name, peer)",
         '""',
-    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[internal_ends]"),
+    ): (_QUERIES, "test_a_query_about_a_kept_topic_is_refused"),
     Mutant(
         "gate: a copy over HTTP",
         "streams.web.server.residency:ResidencyGate.refusal",
