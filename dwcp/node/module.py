@@ -1,6 +1,6 @@
 """What a module of a node is, and what it is given."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from typing import Any
@@ -66,13 +66,13 @@ class Server:
 
     Attributes:
         forwarder: Asks the region's other nodes, the `neighbours`.
-        console: Where the console looks; modules fill in what they have.
+        status: Returns the node's status, as far as that is cheap.
     """
 
     app: Any
     neighbours: Neighbours
     forwarder: Forwarder
-    console: Sources
+    status: Callable[[], Json]
 
     @property
     def web(self) -> web.Application:
@@ -102,6 +102,10 @@ class Module:
 
     def routes(self, server: Server) -> None:
         """Add HTTP routes, and the agents and tasks that run while the Faust app does."""
+
+    def add_sources(self, sources: Sources) -> Sources:
+        """Add to where the console looks. It is called after `routes`."""
+        return sources
 
     def announce(self, member: Member) -> Member:
         """Add to what the node tells its consumer group. Faust's consumer thread calls this."""

@@ -298,6 +298,13 @@ class RegionNode:
             for module in self._modules:
                 module.rename(distinct_name(own, socket.gethostname(), self._namesakes))
 
+    def _add_console(self, server: Server) -> None:
+        config, evicted = self._config, self._node.membership.evicted
+        sources = Sources(server.app, config.region, server.status, self.verdict, evicted=evicted)
+        for module in self._modules:
+            sources = module.add_sources(sources)
+        Console(sources, server.forwarder, console_settings(config)).add_to(server.web)
+
     def _build_server(self) -> Server:
         config, membership = self._config, self._node.membership
         app = build_app(app_settings(config, self._bootstrap), self._member, self._log)
@@ -310,14 +317,7 @@ class RegionNode:
             ResidencyGate(membership, self._mirror.gate.copy_refusal),
         )
         cheap = [module for module in self._modules if module.has_cheap_status]
-        console = Sources(
-            app,
-            config.region,
-            partial(self._status_of, cheap),
-            self.verdict,
-            evicted=membership.evicted,
-        )
-        server = Server(app, neighbours, Forwarder(neighbours), console)
+        server = Server(app, neighbours, Forwarder(neighbours), partial(self._status_of, cheap))
         registry = CollectorRegistry()
         registry.register(StatusCollector(self.status))
         ProcessCollector(registry=registry)
@@ -343,7 +343,7 @@ class RegionNode:
             if not is_on:
                 add_off_routes(server.web, name)
         announce_mirror(app, self._log, is_enabled=config.mirror.enabled)
-        Console(console, server.forwarder, console_settings(config)).add_to(server.web)
+        self._add_console(server)
         right_of = self._guard.access.right_of
         dispatcher.auditor = Auditor(
             self._log, config.region, config.node_name, right_of, is_open=not config.web.has_rights

@@ -1,5 +1,6 @@
 """However the consumer cuts a log into batches, a partition ends the same."""
 
+import asyncio
 from random import Random
 
 import pytest
@@ -88,3 +89,45 @@ async def test_batches_give_what_single_records_do(seed):
     assert await outcome(seed, lambda _: 1_000) == singly
     assert singly["letters"]
     assert len(singly["pauses"]) >= (seed % 5 == 0)
+
+
+@pytest.mark.parametrize("gap_from", [2, None], ids=["delivered", "replayed"])
+async def test_a_pause_that_another_task_ends_leaves_no_hole(gap_from):
+    """A snapshot ends the pause after a transfer, while later records are being passed over."""
+    ams = MemoryRegion("ams", new_cluster(1, clock=lambda: APPENDED_MS))
+    ams.cluster.append(STATE, 0, NewRecord(None, SWITCH))
+    await ams.manager.recover_all()
+    owned, context = ams.manager.get(0), ams.manager.context
+    for offset in range(6):
+        add = event(patch("vm", add_to_field("/count", 1), origin_region="iad"))
+        headers = origin_headers(Origin("iad", 0, offset))
+        ams.cluster.append(
+            REPLICA, 0, NewRecord(None, NEWER_SCHEMA if offset == 1 else add, headers)
+        )
+    records = ams.cluster.read(REPLICA, 0, 0, 6).records
+    await ams.manager.apply(REPLICA, 0, records[:2], gap_from=0)
+    assert REPLICA in owned.pauses
+
+    def slow(call, seconds):
+        async def after_a_while(*arguments):
+            await asyncio.sleep(seconds)
+            return await call(*arguments)
+
+        return after_a_while
+
+    async def end_pause():
+        await asyncio.sleep(2.5)
+        owned.state.reach({"iad": 2})
+        context.log.end_offsets = slow(context.log.end_offsets, 10)
+        await owned.snapshot()
+
+    async def pass_over():
+        if gap_from is None:
+            await owned._applier.replay(REPLICA, 6)
+        else:
+            await ams.manager.apply(REPLICA, 0, records[2:], gap_from=gap_from)
+
+    context.log_ends.high_watermark_after = slow(context.log_ends.high_watermark_after, 1)
+    await asyncio.gather(pass_over(), end_pause())
+
+    assert ams.shown("vm") == {"count": 5}

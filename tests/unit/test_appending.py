@@ -27,11 +27,12 @@ class HeldReplica:
         self.gate.set()
         self.came = asyncio.Event()
         self.failure: Exception | None = None
+        self.replicas = self
 
     def get(self, _partition: int) -> "HeldReplica":
         return self
 
-    async def append_replica(self, _origin: str, part: RecordRange) -> int:
+    async def append(self, _origin: str, part: RecordRange) -> int:
         self.came.set()
         await self.gate.wait()
         if self.failure is not None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from functools import partial
 
 from connectors.supervisor import in_module, supervised
@@ -30,6 +31,7 @@ from streams.state.gossip.status import origin_routes, transfer_warnings
 from streams.state.reads.synchronising import EntitySync
 from streams.web import federation, shaping
 from streams.web.api.state_writes import WRITE_ENTITIES
+from streams.web.console import Sources
 from streams.web.server.dispatcher import dispatcher_of
 from streams.web.state.regions import add_region_routes
 from streams.worker.app import follow_assignment, members
@@ -105,6 +107,7 @@ class LinksModule(Module):
             has_state=config.state.enabled,
         )
 
+        # Sessions begin anew when partitions move, and a read that waits too long is told why
         state.followers.append(partial(exchange.restart, "partitions moved"))
         state.view.progress.explain_with(partial(obstacle, exchange, state.transactions))
 
@@ -123,17 +126,19 @@ class LinksModule(Module):
             await self._switch.load()
 
     async def start(self, stack: AsyncExitStack) -> None:
-        """Listen, choose routes, and stand by to read the peers' Kafka."""
+        """Listen, and start the fallbacks to the peers' Kafka, which also run the exchange."""
         await self.ends.listen(stack)
         await stack.enter_async_context(self._fallbacks.running())
 
     def routes(self, server: Server) -> None:
-        """Dial the peers while the Faust app runs, and serve the operations that span regions."""
+        """Add the HTTP operations that span regions, and the tasks that dial the peers."""
         self._group = partial(members, server.app)
         self._add_tasks(server)
         self._add_operations(server)
-        server.console.digests = self.exchange.digests.peers
-        server.console.steerings = self.ends.steerings
+
+    def add_sources(self, sources: Sources) -> Sources:
+        """See `Module`."""
+        return replace(sources, digests=self.exchange.digests.peers, steerings=self.ends.steerings)
 
     def announce(self, member: Member) -> Member:
         """See `Module`."""
@@ -198,7 +203,7 @@ class LinksModule(Module):
         self.exchange.restart(reason)
 
     def _end_outbound(self) -> None:
-        """Every sender dials anew at this signal, as it does when partitions move."""
+        """Every sender dials anew at this signal. It is local, and starts no rebalance."""
         self._node.rebalances.happened()
 
     def _end_inbound(self, reason: str) -> None:
@@ -223,7 +228,7 @@ class LinksModule(Module):
         if self._switch.is_beginning:
             dispatcher_of(web).preludes[WRITE_ENTITIES] = self._hold_first_writes
         shaping.add_routes(web, self.senders.links, self.ends.steerings, self.capacities)
-        view, status = exchange.view, server.console.status
+        view, status = exchange.view, server.status
         sync = EntitySync(view, node.log, exchange.digests, node.peers, self._remote, status)
         compare = partial(compare_all, exchange.verifier, self._remote)
         add_region_routes(web, view, server.forwarder, sync, compare, status)

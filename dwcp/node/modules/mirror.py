@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -35,6 +36,7 @@ from streams.ownership.assignment import MIRROR, UNVERIFIED, VERIFIED, Member
 from streams.ownership.io.rejoin import request_rejoin
 from streams.security.audit import avoid_transactions
 from streams.web.console import Sources
+from streams.web.console.mirror_survey import MirrorSurvey
 from streams.web.mirror.routes import add_routes
 from streams.worker.app import follow_assignment
 
@@ -58,7 +60,7 @@ class MirrorModule(Module):
         self._node = node
         self._began_ms = wall_ms()
         self._health = TopicHealth()
-        self._console: Sources | None = None
+        self._survey: MirrorSurvey | None = None
         self._roles = {MIRROR, str(self.mirror.label)}  # the label says what our file selects
         self._source_logs: dict[str, KafkaLog] = {}
         self._sources: list[DirectSource] = []
@@ -108,8 +110,11 @@ class MirrorModule(Module):
         follow_assignment(server.app, self.mirror.assign)
         server.app.task(supervised(self.mirror.run))
         add_routes(server.web, self.mirror, server.forwarder, self._kafka_limits)
-        server.console.mirror = self.mirror
-        self._console = server.console
+        self._survey = MirrorSurvey(self.mirror, server.forwarder)
+
+    def add_sources(self, sources: Sources) -> Sources:
+        """See `Module`."""
+        return replace(sources, mirror=self._survey)
 
     def announce(self, member: Member) -> Member:
         """See `Module`."""
@@ -129,8 +134,8 @@ class MirrorModule(Module):
 
     def problems(self) -> Iterator[Problem]:
         """See `Module`."""
-        console = self._console
-        yield from self._problems(console.mirror_rows() if console else self.mirror.to_json())
+        survey = self._survey  # shares the console's rows, which take long to build
+        yield from self._problems(survey.sample() if survey else self.mirror.to_json())
 
     def report(self) -> tuple[Json, Iterator[Problem]]:
         """See `Module`."""

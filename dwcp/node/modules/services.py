@@ -1,6 +1,7 @@
 """The module of the calls that span regions: resources and service logs."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from connectors.supervisor import in_module, supervised
 from dwcp.node.health.outages import logs_of
@@ -18,6 +19,7 @@ from streams.resources.io.lending import Lending
 from streams.service_logs.io.service import ServiceLogs
 from streams.state.gossip.exchange import Exchange
 from streams.web import resources
+from streams.web.console import Sources
 from streams.web.service_logs import ServiceLogRoutes
 from streams.worker.app import follow_assignment
 
@@ -40,6 +42,7 @@ class ServicesModule(Module):
         mirror: Mirror | None,
     ) -> None:
         self.queries: RegionQueries
+        self._survey: ServiceSurvey
         self._node = node
         self._state = state
         self._exchange = exchange
@@ -62,12 +65,16 @@ class ServicesModule(Module):
             accepts = node.config.consensus.accept_logs
             self._logs = ServiceLogs(mirror, membership.tunnels, queries, accepts=accepts)
             ServiceLogRoutes(self._logs).add_to(server.web)
-            server.console.takeovers = self._logs.catalog.takeovers
             follow_assignment(server.app, self._logs.assign)
             server.app.task(supervised(self._logs.run))
             server.app.task(supervised(self._health.run))
-        survey = ServiceSurvey(node, self._exchange, self._keys, self._logs, server.forwarder)
-        server.console.services = survey.view
+        self._survey = ServiceSurvey(node, self._exchange, self._keys, self._logs, server.forwarder)
+
+    def add_sources(self, sources: Sources) -> Sources:
+        """See `Module`."""
+        if self._logs is not None:
+            sources = replace(sources, takeovers=self._logs.catalog.takeovers)
+        return replace(sources, services=self._survey.view)
 
     def status(self) -> Json:
         """See `Module`."""

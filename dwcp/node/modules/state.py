@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -31,6 +32,7 @@ from streams.state.records.schema_ids import SchemaIds
 from streams.state.repair.digests import PeerDigests, digest_json
 from streams.state.snapshots.pacing import max_snapshot_delay_s
 from streams.web.api.node import STATUS
+from streams.web.console import Sources
 from streams.web.console.deadletters import add_dead_letters
 from streams.web.console.entities import add_entities
 from streams.web.server.forwarding import KNOWN_S
@@ -142,7 +144,10 @@ class StateModule(Module):
         self.global_keys = GlobalKeys(self.partitions, routes.writer, forwarder)
         add_entities(server.web, view, routes.search, server.forwarder)
         add_dead_letters(server.web, node.config.region, node.log)
-        server.console.watchers = view.watchers
+
+    def add_sources(self, sources: Sources) -> Sources:
+        """See `Module`."""
+        return replace(sources, watchers=self.view.watchers)
 
     def announce(self, member: Member) -> Member:
         """See `Module`."""

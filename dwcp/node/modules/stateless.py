@@ -44,7 +44,7 @@ class StatelessModule(Module):
         logs = ServiceLogs(self._mirror, None, Queries(node.membership.lease))
         ServiceLogRoutes(logs).add_to(server.web)
         server.app.task(supervised(logs.run))
-        add_stateless_routes(server.web, node.config.region, server.console.status)
+        add_stateless_routes(server.web, node.config.region, server.status)
         keys.add_routes(server.web, None, node.log)
         remains.add_routes(server.web, self._search, list)
 

@@ -8,8 +8,11 @@ A partition has two topics. `dwcp.state` is *our log*, with this region's change
   the consumer has left a gap, after a pause, and when somebody cannot wait for the consumer.
 
 Both ways may bring the same record, even at the same time. That needs no lock, because the version
-vector turns the second into a duplicate. What must never happen is a hole: invariant 2 of
-`streams.state`.
+vector turns the second into a duplicate. What must never happen is a hole, because the vector
+would then take the missing records for duplicates too.
+
+A record that cannot be applied yet *pauses* its topic. Later records are then only searched for an
+operator's decision to skip it. When the pause ends, they are replayed.
 
 `record_steps` decides what to do with a delivered record, and `runs` changes the entities.
 """
@@ -18,6 +21,7 @@ import asyncio
 import contextlib
 import math
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Mapping, Sequence
 from itertools import takewhile
 from typing import Final
@@ -49,7 +53,8 @@ class RecordApplier:
     Under merge rules 2 there is also an order between the topics. For example, a producer here
     sets `/n` to 0, and a moment later another region's add to `/n` arrives. The consumer may
     deliver the add first. The review of the set would then take the add for a write that the
-    producer had seen, and reset it. So our log is applied to its end before any copy is.
+    producer had seen, and reset it. So our log is applied to its end before any copy is. Only if
+    our log is paused or cannot be read do the copies go on without it.
 
     Attributes:
         positions: The next offset to apply, by topic.
@@ -76,7 +81,8 @@ class RecordApplier:
         self._amender = amender
         self._runs = runs
         self._catch_up_step: asyncio.Event | None = None  # of the task at work; set when it ends
-        self._caught_up_end = 0  # up to which `catch_up` has last replayed our log
+        self._ended_pauses = Counter[str]()  # by topic; another task may end one at any `await`
+        self._caught_up_end = 0  # the end of the last replay that `catch_up` has begun
         self._replica_start = 0  # the snapshot's position in the replica topic
 
     def seek(self, replica_offset: int) -> None:
@@ -94,7 +100,8 @@ class RecordApplier:
             topic: Our log or the replica topic.
             records: Some may have been delivered before.
             fetched_s: A moment of `time.monotonic` at which the records were in the topic.
-            gap_from: The batch has all committed records from this offset on; None if unknown.
+            gap_from: From this offset to the first record, Kafka has no committed record. So if
+                it is not above our position, the consumer has left nothing out. None if unknown.
         """
         index = 0
         while index < len(records) and self._lifecycle.phase is not Phase.CLOSED:
@@ -107,7 +114,7 @@ class RecordApplier:
                 case RecordStep.SKIP:
                     index += 1
                 case RecordStep.WAIT:
-                    await self._apply_all(topic, (record,))  # only shows it to the pause
+                    await self._apply_run(topic, (record,))  # paused, so it is only searched
                     if not self._end_pause(topic):  # otherwise the record gets another step
                         index += 1
                 case RecordStep.REPLAY_GAP:
@@ -116,7 +123,7 @@ class RecordApplier:
                         index += 1
                     else:
                         index += await self._apply_run(topic, records, index, fetched_s)
-                case RecordStep.REPLAY_DAMAGED:
+                case RecordStep.REPLAY_DAMAGED:  # the consumer could not read it
                     await self.replay(topic, record.offset + 1)
                     index += 1
 
@@ -135,13 +142,17 @@ class RecordApplier:
         positions, ends = {partition: position}, {partition: end}
         count = 0
         began_s = time.monotonic()
+        ended_before = self._ended_pauses[topic]
         try:
             async for _, batch in batches_until(kafka, topic, positions, ends):
-                await self._apply_all(topic, batch, began_s)
+                index = 0
+                while index < len(batch) and self._ended_pauses[topic] == ended_before:
+                    index += await self._apply_run(topic, batch, index, began_s)
                 count += len(batch)
         except CorruptBatchError as error:
             raise CorruptLogError(topic, partition, error.args[0]) from error
-        if self._end_pause(topic):  # one record has paused the topic, and a later one ends that
+        self._end_pause(topic)  # one record may have paused the topic, and a later one ends that
+        if self._ended_pauses[topic] != ended_before:  # the paused records are not applied yet
             return count + await self.replay(topic, end)
         if topic not in self.pauses:  # the last offsets before `end` may hold no record
             self.positions[topic] = max(self.positions[topic], end)
@@ -167,10 +178,10 @@ class RecordApplier:
                 copy = await _next_record(copies)
                 async for _, record in own_log:
                     while copy is not None and copy.record_time_ms <= record.record_time_ms:
-                        await self._apply_all(REPLICA, (copy,))
+                        await self._apply_run(REPLICA, (copy,))
                         copy = await _next_record(copies)
                         count += 1
-                    await self._apply_all(STATE, (record,))
+                    await self._apply_run(STATE, (record,))
                     count += 1
         return count
 
@@ -191,7 +202,7 @@ class RecordApplier:
                 continue
             self._catch_up_step = step = asyncio.Event()
             try:
-                if not await self._consumer_advances():  # it is stalled, or only markers are left
+                if not await self._consumer_advances():  # stalled, or only commit markers are left
                     self._caught_up_end = end
                     await self.replay(STATE, end)
             finally:
@@ -222,27 +233,26 @@ class RecordApplier:
             is_paused=topic in self.pauses,
         )
 
-    async def _apply_all(
-        self, topic: str, records: Sequence[LogRecord], fetched_s: float = math.inf
-    ) -> None:
-        """Apply records that have no hole before or between them, unless the topic is paused."""
-        index = 0
-        while index < len(records):
-            index += await self._apply_run(topic, records, index, fetched_s)
-
     async def _apply_run(
-        self, topic: str, records: Sequence[LogRecord], start: int, fetched_s: float
+        self, topic: str, records: Sequence[LogRecord], start: int = 0, fetched_s: float = math.inf
     ) -> int:
-        """Hand the records from an index on to `RunApplier`, and return how many it has taken."""
+        """Hand the records from an index on to `RunApplier`, and return how many it has taken.
+
+        No hole may stand before them, unless the topic is paused. Then they are only searched. So
+        if a pause ends while we wait, none is taken, and the caller has to decide anew.
+        """
         run = consecutive(records, start)
         if topic == STATE:
             return await self._runs.apply_own(run)
         if self._amender.is_on and self._lifecycle.phase is Phase.ACTIVE:
             if _is_time_mark(records[start]):
-                # Marks change no entity, so an idle node need not ask Kafka where our log ends.
+                # Time marks change no entity, so an idle node need not ask where our log ends.
                 run = takewhile(_is_time_mark, run)
             else:
+                ended_before = self._ended_pauses[topic]
                 await self._apply_own_first(fetched_s)
+                if self._ended_pauses[topic] != ended_before:
+                    return 0
         return await self._runs.apply_copies(run)
 
     async def _apply_own_first(self, fetched_s: float) -> None:
@@ -280,6 +290,7 @@ class RecordApplier:
         if pause.is_decided:
             self._state.skipped.add((region, offset))
         del self.pauses[topic]
+        self._ended_pauses[topic] += 1
         return True
 
 

@@ -12,7 +12,12 @@ applied, or another region transfers its entities.
 
 A write to Kafka that fails may have been stored all the same, or may mean that another node has
 taken over. So the partition is then *lost*, and writes nothing more. `PartitionManager` closes it,
-and recovers a new one from what Kafka really has.
+and recovers a new one from what Kafka really has. If Kafka has lost records that were applied, the
+partition is also *stopped*: no node recovers it until an operator decides.
+
+Applying a record of our log can append another one to it. A *conversion* repeats a change in the
+form that all regions read, if it came as JSON or in a registry's schema. An *amendment* carries the
+result of a change's review under merge rules 2.
 """
 
 import asyncio
@@ -186,7 +191,8 @@ class OwnedPartition:
         for entity in self.amender.amending.overlay.entities():
             state.announce(entity, was_visible=True)
         self._lifecycle.enter(Phase.ACTIVE)
-        state.reach(state.floor(self._region))  # the buckets may all be ahead of their manifest
+        # A snapshot's buckets may all be newer than its manifest. Then the vector follows them.
+        state.reach(state.floor(self._region))
         state.set_resident(self._context.view.store.resident)  # residency may have changed
 
     async def close(self) -> None:
@@ -213,7 +219,7 @@ class OwnedPartition:
             self._lifecycle.lose(error)
 
     async def catch_up(self, end: int | None = None) -> None:
-        """Apply our log up to an offset, by default as far as it can be read now.
+        """Apply our log up to an offset, by default its last stable offset.
 
         The work has a task of its own, so a caller that gives up interrupts no dead letter or
         conversion. A pause ends the wait early.
@@ -285,7 +291,8 @@ class OwnedPartition:
     def has_read(self, offset: int) -> bool:
         """Tell whether a record was just applied at an offset of our log, which proves its commit.
 
-        Unlike `has_applied`, this is false for an aborted record, and for one of some seconds ago.
+        `has_applied` is also true of an aborted record's offset. This is not, but it remembers
+        only the records of the last seconds.
         """
         return self._snapshots.has_noted(STATE, offset)
 
@@ -353,10 +360,11 @@ class OwnedPartition:
         self._context.view.notify(changed)
 
     async def _review_own_first(self, arrived_s: float) -> None:
-        """Apply our log first: a change that came in a bucket would never be reviewed."""
+        """Apply our log first: a change of ours that returns in a bucket would get no review."""
         high_watermark = await self._context.log_ends.high_watermark_after(self.number, arrived_s)
         if not self.has_reached(high_watermark):
             await self.catch_up()
+        # An open transaction may hide more changes. Their reviews must not see these buckets.
         self._applier.hidden.note_transfer(high_watermark)
 
     async def _check_own_log_covers(self, buckets: Buckets) -> None:

@@ -29,22 +29,20 @@ class MirrorSurvey:
     Args:
         mirror: This node's.
         forwarder: Asks the region's other nodes.
-        on_sample: Takes the time and this node's rows whenever they are built.
 
     Attributes:
         topics: The region's status rows.
         groups: Its consumer groups as of the last round of the offset sync.
+        listeners: Take the time and this node's rows whenever they are built.
     """
 
-    def __init__(
-        self, mirror: Mirror, forwarder: Forwarder, on_sample: Callable[[int, list[TopicRow]], None]
-    ) -> None:
+    def __init__(self, mirror: Mirror, forwarder: Forwarder) -> None:
         self.mirror = mirror
         self.history = TopicHistory()
         self.topics = SharedQuestion(self._topics, age_s=SHARED_S)
         self.groups = SharedQuestion(self._groups, age_s=SHARED_S)
+        self.listeners: list[Callable[[int, list[TopicRow]], None]] = []
         self._forwarder = forwarder
-        self._on_sample = on_sample
         self._rows: list[TopicRow] = []
         self._sampled_s: float | None = None
 
@@ -53,7 +51,8 @@ class MirrorSurvey:
         if self._sampled_s is None or now_s() - self._sampled_s >= max_age_s:
             self._rows, self._sampled_s, at_ms = self.mirror.to_json(), now_s(), wall_ms()
             self.history.add(at_ms / 1_000, self._rows)
-            self._on_sample(at_ms, self._rows)
+            for listener in self.listeners:
+                listener(at_ms, self._rows)
         return self._rows
 
     def own_groups(self) -> NodeGroups:
