@@ -459,7 +459,8 @@ class AtomicWriter(FencedWriter, Protocol):
         """Commit as many batches as one transaction has time for, together with a checkpoint.
 
         Each partition advances by at least one record, or stops before a record that it refuses.
-        Neither a refusal nor running out of time aborts the transaction.
+        Only when a quota first strikes may some get nothing, until the next call. Neither a
+        refusal nor running out of time aborts the transaction.
 
         Appends that are not `is_transactional` are written first, outside the transaction. No
         marker follows them, and they stay if it fails. The checkpoint is sent only after they are

@@ -1,8 +1,8 @@
-"""Joins the gzip batches that producers write at their default `batch.size`.
+"""Joins gzip batches of a few kilobytes, as a `batch.size` of 16 KiB before compression gives.
 
-A broker takes one batch of a partition from each request, so batches of a few kilobytes keep it and
-the mirror waiting for each other. Such batches of other codecs are joined when they are fetched.
-gzip is too slow for that, because fetches are scanned on the event loop. Join these in a thread.
+A broker takes one batch of a partition from each request, so such batches keep it and the mirror
+waiting for each other. Those of other codecs are joined when they are fetched. gzip is too slow for
+that, because fetches are scanned on the event loop. Join these in a thread.
 """
 
 from collections.abc import Iterator, Sequence

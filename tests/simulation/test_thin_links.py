@@ -7,6 +7,7 @@ import re
 from types import SimpleNamespace
 
 import pytest
+from structlog.testing import capture_logs
 
 from connectors.kafka.connections import Lane
 from connectors.kafka.consumer.rounds import SPREAD
@@ -133,6 +134,17 @@ async def test_a_fast_path_that_becomes_slow_holds_no_quiet_topic(sessions, rout
     assert copy.took_s > 20, "the backlog had crossed before"
     # Nothing overtakes a busy link's window of 16 MiB, which takes 67 s.
     assert copy.quiet_s <= (75 if route == "linked link" and busy_s else 10)
+
+
+async def test_a_quota_that_strikes_in_a_backlog_aborts_nothing(sessions):
+    mirror = ThinMirror(sessions, "direct target")
+    await mirror.copy([50_000] * 400, FAST)
+    asyncio.get_running_loop().call_later(REST_S, setattr, mirror.broker, "throttle_s", 12)
+
+    with capture_logs() as events:
+        await mirror.copy([300_000] * 2 * PARTITIONS, FAST)
+
+    assert not {"mirror.again", "mirror.slot_failed"} & {event["event"] for event in events}
 
 
 @pytest.mark.long

@@ -243,6 +243,22 @@ async def test_a_quota_is_waited_out_between_transactions(broker):
     assert (await drain(broker, [BATCH] * 3), now_s()) == ((3, 0), pytest.approx(60, abs=1))
 
 
+async def test_a_quota_aborts_no_transaction_whose_partitions_need_several_rounds(broker, writer):
+    broker.throttle_s = 30
+    broker.cluster.create(TopicSpec("wide", 24))
+    rests, advanced_counts = [[BATCH] * 2] * 24, []
+    for _ in range(2):
+        appends = [Append("wide", number, batches=rest) for number, rest in enumerate(rests)]
+        results = await writer.append_some(
+            appends, [("orders", 1)], lambda _: [[NewRecord(b"", b"")]]
+        )
+        rests = [written.rest for written in results]
+        advanced_counts.append(sum(bool(written.batches) for written in results))
+
+    assert 0 < advanced_counts[0] < 24
+    assert advanced_counts[1] == 24
+
+
 async def test_a_refusal_of_a_repeated_batch_is_not_blamed_on_a_record(broker):
     broker.produce_errors = ["REQUEST_TIMED_OUT", "INVALID_RECORD"]
     with pytest.raises(LogError, match="INVALID_RECORD"):

@@ -117,6 +117,11 @@ class IdempotentProducer:
             else:
                 self._identity = (response.producer_id, response.producer_epoch)
 
+    @property
+    def has_quota(self) -> bool:
+        """Whether a broker has ever throttled its connections."""
+        return self.cluster.connections.throttled_until_s > 0
+
     async def write(
         self,
         queues: Mapping[TopicPartition, BatchQueue],
@@ -128,8 +133,9 @@ class IdempotentProducer:
 
         Args:
             queues: They are told what was written, and what refused.
-            deadline_s: From then on, partitions that have advanced get no more. Without a
-                deadline everything has to be written, and a refusal is raised.
+            deadline_s: From then on, partitions that have advanced get no more. If a quota strikes
+                and outlasts it, none does. Without a deadline everything has to be written, and a
+                refusal is raised.
             lane: The connections to use.
         """
         loop = asyncio.get_running_loop()
@@ -146,7 +152,9 @@ class IdempotentProducer:
                 return
             if is_late and self.throughput.is_limit:
                 self._cut_to_shares(due.values())
-            round_bytes = math.inf if deadline_s is None else self.round_size.bytes_at(loop.time())
+            round_bytes = self.round_size.bytes_at(loop.time())
+            if deadline_s is None or self.has_quota:  # a quota would hold back each further round
+                round_bytes = math.inf
             offers, began_s = await self._offers(due, room_bytes, round_bytes), loop.time()
             request_count = max(map(len, offers.values()), default=0)
             refusals = await self._write_round(offers, due, lane)
@@ -159,6 +167,8 @@ class IdempotentProducer:
             for queue in due.values():
                 if queue.refused and deadline_s is None:
                     raise queue.refused
+            if deadline_s is not None and self.cluster.connections.throttled_until_s > deadline_s:
+                return
 
     async def end(self, *, commit: bool) -> None:
         """End what `begin` began. What was written stays, whatever `commit` says."""

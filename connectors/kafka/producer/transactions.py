@@ -497,8 +497,7 @@ class Transactions(IdempotentProducer):
     def _note_speed(self, request_s: float) -> None:
         """Requests in flight cannot be held back when time runs out, or a quota strikes."""
         count = ROUND_SHARE * self.timeout_ms / 1_000 / max(request_s, MARKERS_S)
-        has_quota = self.cluster.connections.throttled_until_s > 0
-        self._in_flight_max = 1 if has_quota else max(1, min(IN_FLIGHT_MAX, int(count)))
+        self._in_flight_max = 1 if self.has_quota else max(1, min(IN_FLIGHT_MAX, int(count)))
 
 
 def _check_aborting(response: Any) -> None:

@@ -27,6 +27,7 @@ from aiokafka.protocol.produce import ProduceRequest_v7
 
 from connectors.batches.record_batch import build_batch, read_header, read_records, sealed
 from connectors.kafka.cluster import Cluster
+from connectors.kafka.connections import Lane
 from connectors.kafka.log import (
     APPEND_TIMEOUT_S,
     REQUEST_TIMEOUT_MS,
@@ -218,9 +219,11 @@ class FakeBroker:
     async def close(self):
         """What was sent still arrives."""
 
-    async def send(self, _address, request, _lane):
+    async def send(self, _address, request, lane):
         """Deliver a request, even if its sender has given up by then."""
         loop = asyncio.get_running_loop()
+        if isinstance(request, Produce) and lane is Lane.RECORDS and self.throttle_s:
+            await asyncio.sleep(self.throttled_until_s - loop.time())  # as a connection does
         name = type(request).__name__.removesuffix("Request")
         handler = self._handler(name)
         answer = loop.create_future()
