@@ -152,9 +152,7 @@ class IdempotentProducer:
                 return
             if is_late and self.throughput.is_limit:
                 self._cut_to_shares(due.values())
-            round_bytes = self.round_size.bytes_at(loop.time())
-            if deadline_s is None or self.has_quota:  # a quota would hold back each further round
-                round_bytes = math.inf
+            round_bytes = math.inf if deadline_s is None else self._round_bytes(loop.time())
             offers, began_s = await self._offers(due, room_bytes, round_bytes), loop.time()
             request_count = max(map(len, offers.values()), default=0)
             refusals = await self._write_round(offers, due, lane)
@@ -195,6 +193,10 @@ class IdempotentProducer:
 
     def _note_speed(self, request_s: float) -> None:
         """Take the time that one Produce request took."""
+
+    def _round_bytes(self, now_s: float) -> float:
+        """A quota would hold back each further round, so one has to serve all partitions."""
+        return math.inf if self.has_quota else self.round_size.bytes_at(now_s)
 
     def _cut_to_shares(self, queues: Collection[BatchQueue]) -> None:
         """Each partition has to advance, but those that time has run out for need only a piece."""

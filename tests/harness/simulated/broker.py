@@ -219,11 +219,15 @@ class FakeBroker:
     async def close(self):
         """What was sent still arrives."""
 
+    async def _wait_out_quota(self, request, lane):
+        """As the connection does that was throttled."""
+        if isinstance(request, Produce) and lane is Lane.RECORDS and self.throttle_s:
+            await asyncio.sleep(self.throttled_until_s - asyncio.get_running_loop().time())
+
     async def send(self, _address, request, lane):
         """Deliver a request, even if its sender has given up by then."""
         loop = asyncio.get_running_loop()
-        if isinstance(request, Produce) and lane is Lane.RECORDS and self.throttle_s:
-            await asyncio.sleep(self.throttled_until_s - loop.time())  # as a connection does
+        await self._wait_out_quota(request, lane)
         name = type(request).__name__.removesuffix("Request")
         handler = self._handler(name)
         answer = loop.create_future()
