@@ -1,23 +1,20 @@
-"""The directory of regions: a last-writer-wins map of the `crdts` package. Pure.
-
-Each region writes only its own entry. The package's Lamport clock starts at 1 after a restart and
-lets replicas diverge on ties, so entries carry our hybrid timestamps instead.
-"""
+"""The directory of regions. Each region writes only its own entry, and the newest wins. Pure."""
 
 from collections.abc import Mapping, Sequence
+from functools import cached_property
 from itertools import pairwise
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from crdts import LWWMap, ScalarClock, StateUpdate
 from pydantic import BaseModel, ConfigDict
 
-from schemas.clocks import HybridClock
 from streams.security.gate import Restrictions
 from streams.security.residency import Residency
 
+if TYPE_CHECKING:
+    from streams.federation.entry_map import EntryMap
+
 REGIONS_MAX: Final = 256
 ENTRY_CHARS_MAX: Final = 60_000  # all entries fit one link message
-_CLOCK_ID: Final = b"dwcp.directory"
 
 
 class RegionEntry(BaseModel):
@@ -72,21 +69,6 @@ class Update(NamedTuple):
     entry: str
 
 
-class _Clock(ScalarClock):  # type: ignore[misc]
-    """Our hybrid clock behind the interface that `crdts` expects."""
-
-    def __init__(self) -> None:
-        super().__init__(uuid=_CLOCK_ID)
-        self.hybrid = HybridClock()
-
-    def read(self) -> int:
-        return self.hybrid.last
-
-    def update(self, data: int) -> int:
-        self.hybrid.observe(data)
-        return self.hybrid.last
-
-
 class Directory:
     """One node's replica of the directory.
 
@@ -96,17 +78,21 @@ class Directory:
     """
 
     def __init__(self) -> None:
-        self._clock = _Clock()
-        self._map = LWWMap(clock=self._clock)
         self.entries: dict[str, RegionEntry] = {}
         self.updates: dict[str, Update] = {}
+
+    @cached_property
+    def _map(self) -> "EntryMap":
+        """A node that only mirrors has no entries, and need not load `crdts`."""
+        from streams.federation.entry_map import EntryMap  # noqa: PLC0415
+
+        return EntryMap()
 
     def announce(self, region: str, entry: RegionEntry, wall_ms: int) -> bool:
         """Write our own region's entry; returns whether it changed."""
         if self.entries.get(region) == entry:
             return False
-        self._clock.hybrid.tick(wall_ms)
-        self._map.set(region, entry.model_dump_json(exclude_defaults=True), region)
+        self._map.write(region, entry.model_dump_json(exclude_defaults=True), wall_ms)
         return self._read_back(region)
 
     def merge(self, update: Update) -> bool:
@@ -123,7 +109,7 @@ class Directory:
         if len(text) > ENTRY_CHARS_MAX or stamp <= 0:
             raise ValueError(f"an entry of {len(text):,} characters with timestamp {stamp}")
         RegionEntry.model_validate_json(text)
-        self._map.update(StateUpdate(_CLOCK_ID, stamp, ("o", region, region, text)))
+        self._map.merge(region, stamp, text)
         return self._read_back(region)
 
     def withheld_on(self, path: Sequence[str]) -> set[str]:
@@ -161,8 +147,7 @@ class Directory:
         return [] if entry is None else entry.residency.kept_from(receiver)
 
     def _read_back(self, region: str) -> bool:
-        register = self._map.registers[region]
-        winner = Update(region, register.last_update, register.value)
+        winner = Update(region, *self._map.newest(region))
         if self.updates.get(region) == winner:
             return False
         self.updates[region] = winner

@@ -9,13 +9,15 @@ import contextlib
 import itertools
 import json
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from schemas.errors import DwcpError, LinkClosedError, LinkError, MalformedMessageError
 from schemas.registry import Record
 from schemas.safe_text import safe_text
-from streams.links.channel import Port
 from transport.frame import FrameType
+
+if TYPE_CHECKING:  # a node that only mirrors loads no sessions
+    from streams.links.channel import Port
 
 TUNNELS_MAX: Final = 4_096  # of one session
 UNREAD_BYTES_MAX: Final = 32 << 20  # of one tunnel; its reader does not wait for anything else
@@ -86,7 +88,7 @@ class Tunnel:
 class TunnelTable:
     """The tunnels of one session. Its listener opens them, its dialler accepts them."""
 
-    def __init__(self, port: Port) -> None:
+    def __init__(self, port: "Port") -> None:
         self.port = port
         self.open_tunnels: dict[int, Tunnel] = {}
         self._numbers = itertools.count()

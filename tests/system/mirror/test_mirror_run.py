@@ -42,6 +42,7 @@ NOT_IMPORTED = (
 )
 NEEDED_OF_THESE = {
     *("streams.links.io", "streams.links.io.queries"),  # the mirror's questions
+    "streams.links.io.tunnels",  # part of its membership
     # The type of the answer to `GET /moves`.
     *("streams.move", "streams.move.model", "streams.move.model.phases", "streams.move.status"),
     # The types of the tables' configuration and status.
