@@ -172,7 +172,7 @@ async def test_after_a_timeout_conditions_wait_for_the_group_and_for_the_log(eas
 async def test_a_partition_whose_log_is_in_trouble_is_not_read(east):
     _, owner = other_and_owner(east)
 
-    await owner.manager.get(1).stop(LogTruncatedError(topics.STATE, 1, 9, 5))
+    await owner.manager.get(1).checks.stop(LogTruncatedError(topics.STATE, 1, 9, 5))
 
     assert (await owner.get(f"/state/{VM}"))[0] == 503
 
