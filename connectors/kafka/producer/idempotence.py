@@ -133,9 +133,9 @@ class IdempotentProducer:
 
         Args:
             queues: They are told what was written, and what refused.
-            deadline_s: From then on, partitions that have advanced get no more. If a quota strikes
-                and outlasts it, none does. Without a deadline everything has to be written, and a
-                refusal is raised.
+            deadline_s: From then on, partitions that have advanced get no more. If a broker
+                throttles us beyond it, writing stops for all partitions. Without a deadline
+                everything has to be written, and a refusal is raised.
             lane: The connections to use.
         """
         loop = asyncio.get_running_loop()

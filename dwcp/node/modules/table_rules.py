@@ -23,7 +23,8 @@ class TableRulesModule(Module):
 
     def _mark_loaded(self) -> None:
         """A partition's notes tell of its tables even if `dwcp.settings` has lost their marks."""
-        names = (name for one in self._state.partitions.active.values() for name in one.notes.names)
+        partitions = self._state.partitions.active.values()
+        names = (name for partition in partitions for name in partition.notes.names)
         of_inputs = (name for name in names if name.startswith(TABLE_INPUT_NOTE))
         if topics := {name.removeprefix(TABLE_INPUT_NOTE) for name in of_inputs}:
             self._node.restrictions.mark_tables(topics)

@@ -199,7 +199,9 @@ class OpenUnit(NamedTuple):
     @property
     def work_bytes(self) -> int:
         """How much `finish` has to compress."""
-        batches = (batch for part in self.ranges for batch in part.batches if self.is_expanded)
+        if not self.is_expanded:
+            return 0
+        batches = (batch for part in self.ranges for batch in part.batches)
         return sum(len(batch) for batch in batches if names_codec(batch))
 
     def finish(self) -> list[Range]:

@@ -54,7 +54,8 @@ class Maintenance:
 
     async def expire(self) -> None:
         """Hide overdue entities. A mark goes first, without which they would only be unheard."""
-        awaiting = [one for one in self._manager.active.values() if not one.cleaner.is_expiry_idle]
+        active = self._manager.active.values()
+        awaiting = [partition for partition in active if not partition.cleaner.is_expiry_idle]
         due = [partition for partition in awaiting if self._has_unmarked_deadline(partition)]
         if due:
             await self._mark(due)
