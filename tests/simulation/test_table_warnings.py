@@ -151,6 +151,14 @@ async def test_add_warns_of_change_events_and_refuses_them_beside_plain_rows(eas
     assert "change events of Debezium" in await run(east, "table add orders")
 
 
+@pytest.mark.parametrize("option", ["", "--no-wait", "--dry-run"])
+async def test_add_warns_of_change_events_once(east, option):
+    east.produce("a", event("c", {"n": 1}))
+    for _ in ("a new table", "the same again"):
+        printed = await run(east, f"table add orders {option}")
+        assert printed.count("change events of Debezium") == 1, printed
+
+
 @pytest.mark.parametrize("is_in_file", [False, True])
 async def test_change_events_that_come_later_warn_until_an_envelope_is_given(is_in_file):
     async with sites("east", settings={"state": {"tables": [TOPIC] * is_in_file}}) as (east,):
