@@ -75,19 +75,57 @@ class Writes(abc.ABC):
         """Delete an entity."""
         return await self._write({"entity": entity, "document": None}, token, options)
 
-    async def patch(
+    async def patch(  # noqa: PLR0913 - the fields of a change
         self,
         entity: str,
-        fields: Mapping[str, Any],
+        fields: Mapping[str, Any] | None = None,
         *,
         remove: Sequence[str] = (),
+        add: Mapping[str, float] | None = None,
+        insert: Mapping[str, Iterable[Any]] | None = None,
+        discard: Mapping[str, Iterable[Any]] | None = None,
+        concurrent: Mapping[str, Any] | None = None,
+        type: str = "",  # noqa: A002 - the field's name
         token: str | None = None,
         **options: Unpack[WriteOptions],
     ) -> str:
-        """Set some fields of a document, and remove others; by JSON Pointer, like `/cpu/mhz`."""
+        """Write fields of an entity in one change. Readers see all of it or none.
+
+        An entity that was never written is created, and so are missing objects on a field's path.
+
+        Args:
+            entity: Its id.
+            fields: The values to set, by JSON Pointer, such as `{"/cpu/mhz": 512}`.
+            remove: The JSON Pointers of fields to remove.
+            add: As in `add`.
+            insert: As in `insert`.
+            discard: As in `discard`.
+            concurrent: As in `concurrent`.
+            type: As in `put`.
+            token: As in `put`.
+            **options: As in `put`.
+
+        Returns:
+            A consistency token, as `put` does.
+
+        Raises:
+            DwcpError: As `put`. `EntityDeleted`: put the entity first. `Conflict`: the change does
+                not fit the document, as when it adds to a text.
+
+        Example:
+            await dwcp.patch("vm-17", {"/power": "on"}, add={"/starts": 1})
+        """
+        operations = {
+            "patch": fields,
+            "add": add,
+            "insert": member_lists(insert or {}),
+            "discard": member_lists(discard or {}),
+            "concurrent": concurrent,
+        }
         change: dict[str, Any] = {"entity": entity, "remove": list(remove)}
-        if fields:
-            change["patch"] = dict(fields)
+        change |= {name: dict(by_path) for name, by_path in operations.items() if by_path}
+        if type:
+            change["type"] = type
         return await self._write(change, token, options)
 
     async def add(
@@ -145,6 +183,36 @@ class Writes(abc.ABC):
         """Give an entity a new lifetime and change nothing else. An expired one returns."""
         return await self._write({"entity": entity}, token, {"ttl_s": ttl_s})
 
+    async def write(
+        self, changes: Iterable[Mapping[str, Any]], *, idempotency_key: str | None = None
+    ) -> str:
+        """Write up to 1,000 changes in one request, which is much faster than one call for each.
+
+        All are checked before any is stored. They are not atomic: readers may see some first.
+
+        Args:
+            changes: Each as the JSON of `POST /state`, with its own `token` if it needs one.
+            idempotency_key: As in `WriteOptions`.
+
+        Returns:
+            A consistency token that covers them all.
+
+        Raises:
+            DwcpError: As `patch`. If Kafka fails midway, `details` says which changes are `stored`
+                or `maybe_stored`.
+
+        Example:
+            await dwcp.write([{"entity": name, "add": {"/sold": 1}} for name in ("tea", "rice")])
+        """
+        options = WriteOptions()
+        if idempotency_key is not None:
+            options["idempotency_key"] = idempotency_key
+        listed = list(changes)
+        for change in listed:
+            if not isinstance(change, Mapping):
+                raise invalid("change", change, "give a list of dictionaries")
+        return await self._post({"changes": [*map(dict, listed)]}, _headers(options))
+
     async def _write(self, change: dict[str, Any], token: str | None, options: WriteOptions) -> str:
         if unknown := options.keys() - WriteOptions.__optional_keys__:
             known = ", ".join(WriteOptions.__annotations__)
@@ -155,11 +223,11 @@ class Writes(abc.ABC):
             change["ttl_s"] = None if ttl_s == math.inf else ttl_s
         if (when := options.get("event_time")) is not None:
             change["event_time"] = when.isoformat() if isinstance(when, datetime) else when
-        return await self._post_change(change, _headers(options))
+        return await self._post(change, _headers(options))
 
     @abc.abstractmethod
-    async def _post_change(self, change: dict[str, Any], headers: dict[str, str]) -> str:
-        """Store a change, and return its token."""
+    async def _post(self, body: dict[str, Any], headers: dict[str, str]) -> str:
+        """Store a change, or the list in `changes`, and return the token."""
 
 
 def _headers(options: WriteOptions) -> dict[str, str]:

@@ -211,7 +211,7 @@ class Client(Reads, Writes, Logs):
         document = {"region": region, "kind": kind, "amount": amount} if amount else None
         entity = f"offers/{region}/{kind}"
         change = {"entity": entity, "type": "offer", "document": document}
-        token = await self._post_change(change, {})
+        token = await self._post(change, {})
         await self.get(entity, token=token)  # so that the next grant sees it
 
     async def request(self, kind: str, amount: int) -> str:
@@ -255,9 +255,9 @@ class Client(Reads, Writes, Logs):
         region: str = (await self._ask("/federation"))["region"]
         return region
 
-    async def _post_change(self, change: dict[str, Any], headers: dict[str, str]) -> str:
+    async def _post(self, body: dict[str, Any], headers: dict[str, str]) -> str:
         key = secrets.token_hex(16) if self._nodes.retry_s > 0 else None
-        write = Request("/state", change, headers=headers)
+        write = Request("/state", body, headers=headers)
         return token_of(await post_guarded(self._nodes, write, key))
 
     async def _ask(self, path: str, body: Document | None = None, **options: Any) -> dict[str, Any]:

@@ -6,6 +6,7 @@ import copy
 import json
 import math
 import time
+from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
 from types import TracebackType
@@ -15,7 +16,7 @@ from dwcp_client._documents import DOUBLE_OVERFLOW, Delta, LayeredEntity, PlainE
 from dwcp_client._event_order import OrderedEntity, event_time_s
 from dwcp_client._reads import filter_params
 from dwcp_client._tables import Confirmation, LiveTable, Table
-from dwcp_client._values import DwcpError, Entity, OnStale, Progress, invalid
+from dwcp_client._values import Document, DwcpError, Entity, OnStale, Progress, invalid
 from dwcp_client._writes import Writes
 
 _ENTITY_ID_BYTES_MAX: Final = 1_024
@@ -23,6 +24,9 @@ _DEPTH_MAX: Final = 100
 _AMOUNT_MAX: Final = 1 << 53
 _TTL_S_MAX: Final = 10 * 365 * 86_400
 _KEY_WINDOW_S: Final = 600
+_CHANGES_MAX: Final = 1_000
+_OPERATIONS: Final = ("patch", "remove", "add", "insert", "discard", "concurrent")
+_FIELDS: Final = ("entity", "type", "document", *_OPERATIONS, "token", "ttl_s", "event_time")
 
 
 class _Lifetime(NamedTuple):
@@ -31,7 +35,7 @@ class _Lifetime(NamedTuple):
 
 
 class _KeyedWrite(NamedTuple):
-    change: str
+    changes: Sequence[str]
     token: str
     at_s: float
 
@@ -203,18 +207,63 @@ class FakeClient(Writes):
             raise DwcpError("InvalidChange", f"from = {start!r}: give now, start or a position")
         return int(count)
 
-    async def _post_change(self, change: dict[str, Any], headers: dict[str, str]) -> str:
-        change.pop("token", None)  # it changes nothing here, for nobody else writes
-        self._check(change)
-        entity, deltas, text = change["entity"], _deltas_of(change), json.dumps(change)
-        when = change.get("event_time")
-        time_s = None if when is None else event_time_s(when, deltas, self._now_s)
+    async def _post(self, body: dict[str, Any], headers: dict[str, str]) -> str:
+        changes = body.get("changes", [body])
+        if not 0 < len(changes) <= _CHANGES_MAX:
+            raise invalid("changes", len(changes), f"send 1 to {_CHANGES_MAX:,} changes")
+        for change in changes:
+            change.pop("token", None)  # it changes nothing here, for nobody else writes
+            self._check(change)
         key = headers.get("Idempotency-Key", "")
-        earlier = self._keyed_writes.get((entity, key))
-        if earlier and self._now_s < earlier.at_s + _KEY_WINDOW_S:
-            if earlier.change != text:
+        new_changes = self._without_repeats(changes, key)
+        if not new_changes:
+            tokens = (self._keyed_writes[change["entity"], key].token for change in changes)
+            return max(tokens, key=int)
+        if len(new_changes) > 1:  # none is stored unless all fit
+            await self._copy_for(new_changes)._store_all(new_changes, headers)  # noqa: SLF001
+        return await self._store_all(new_changes, headers)
+
+    def _without_repeats(self, changes: list[Document], key: str) -> list[Document]:
+        """Leave out what an idempotency key has stored. It admits no other changes there."""
+        stored_texts = {
+            entity: list(earlier.changes)
+            for entity in {change["entity"] for change in changes}
+            if (earlier := self._keyed_writes.get((entity, key)))
+            and self._now_s < earlier.at_s + _KEY_WINDOW_S
+        }
+        for change in changes:
+            if (texts := stored_texts.get(change["entity"])) is None:
+                continue
+            if json.dumps(change) not in texts:
                 raise DwcpError("IdempotencyKeyReused", f"{key!r} was for another change", 422)
-            return earlier.token
+            texts.remove(json.dumps(change))
+        return [change for change in changes if change["entity"] not in stored_texts]
+
+    def _copy_for(self, changes: list[Document]) -> "FakeClient":
+        """Return a client on which changes can be tried, with a copy of their entities."""
+        ids = {change["entity"] for change in changes}
+        trial = FakeClient(merge_rules=1 if self._new_entity is LayeredEntity else 2)
+        trial._now_s = self._now_s
+        trial._entities = {
+            name: copy.deepcopy(self._entities[name]) for name in ids & self._entities.keys()
+        }
+        trial._lifetimes = {name: self._lifetimes[name] for name in ids & self._lifetimes.keys()}
+        return trial
+
+    async def _store_all(self, changes: list[Document], headers: dict[str, str]) -> str:
+        texts = defaultdict[str, list[str]](list)
+        for change in changes:
+            await self._store(change, headers)
+            texts[change["entity"]].append(json.dumps(change))
+        token = str(len(self._changes))
+        if key := headers.get("Idempotency-Key"):
+            for entity, of_entity in texts.items():
+                self._keyed_writes[entity, key] = _KeyedWrite(of_entity, token, self._now_s)
+        return token
+
+    async def _store(self, change: Document, headers: dict[str, str]) -> None:
+        entity, deltas = change["entity"], _deltas_of(change)
+        time_s = self._event_time_s(change, deltas)
         current = await self.get(entity)
         etags = (None, "*", current.etag, current.content_etag) if current else (None,)
         if headers.get("If-Match") not in etags or (current and "If-None-Match" in headers):
@@ -222,17 +271,18 @@ class FakeClient(Writes):
         is_conditional = not headers.keys().isdisjoint({"If-Match", "If-None-Match"})
         if is_conditional and time_s is not None and entity in self._entities:
             self._entities[entity].require_effect(time_s, is_patch="document" not in change)
-        token = str(len(self._changes))
         if self._has_effect(entity, change, deltas) or time_s is not None:
             self._apply(entity, change, deltas, time_s)
-            token = self._show(entity, change.get("type", ""))
+            self._show(entity, change.get("type", ""))
             if current and change == {"entity": entity, "ttl_s": current.ttl_s}:
                 self._content_etags[entity] = current.content_etag
-        if key:
-            self._keyed_writes[entity, key] = _KeyedWrite(text, token, self._now_s)
-        return token
+
+    def _event_time_s(self, change: Document, deltas: Sequence[Delta]) -> float | None:
+        when = change.get("event_time")
+        return None if when is None else event_time_s(when, deltas, self._now_s)
 
     def _check(self, change: dict[str, Any]) -> None:
+        _check_form(change)
         entity, document, ttl_s = change["entity"], change.get("document", {}), change.get("ttl_s")
         is_text = isinstance(_as_sent("entity", entity), str)
         if not is_text or not 0 < len(entity.encode()) <= _ENTITY_ID_BYTES_MAX:
@@ -245,6 +295,7 @@ class FakeClient(Writes):
             raise invalid("ttl_s", ttl_s, "it needs merge rules 2, and a write that is no delete")
         if ttl_s is not None and (type(ttl_s) not in (int, float) or not 0 < ttl_s <= _TTL_S_MAX):
             raise invalid("ttl_s", ttl_s, f"give more than 0 and at most {_TTL_S_MAX:,} seconds")
+        self._event_time_s(change, _deltas_of(change))
 
     def _has_effect(self, entity: str, change: dict[str, Any], deltas: Sequence[Delta]) -> bool:
         """Removing or discarding from an unknown entity has none, and it cannot be renewed."""
@@ -277,7 +328,7 @@ class FakeClient(Writes):
     def _has_expired(self, entity: str) -> bool:
         return entity in self._lifetimes and self._lifetimes[entity].deadline_s <= self._now_s
 
-    def _show(self, entity: str, kind: str = "") -> str:
+    def _show(self, entity: str, kind: str = "") -> None:
         known, lifetime = self.state.get(entity), self._lifetimes.get(entity)
         document = None if self._has_expired(entity) else self._entities[entity].current.read()
         shown = Entity(entity, document, kind or (known.type if known else ""))
@@ -288,7 +339,6 @@ class FakeClient(Writes):
         self._content_etags.pop(entity, None)
         self._etags[entity] = f'"{len(self._changes):x}"'
         self._changed.set()
-        return str(len(self._changes))
 
 
 def _matcher(kind: str | None, where: Mapping[str, Any] | None) -> Callable[[Entity], bool]:
@@ -300,14 +350,31 @@ def _matcher(kind: str | None, where: Mapping[str, Any] | None) -> Callable[[Ent
     )
 
 
+def _check_form(change: Document) -> None:
+    """Refuse what only a caller of `write` can get wrong."""
+    for name, value in change.items():
+        if name not in _FIELDS:
+            raise invalid(name, value, f"known are {', '.join(_FIELDS)}")
+        if name in _OPERATIONS and not isinstance(
+            value, list | tuple if name == "remove" else dict
+        ):
+            raise invalid(name, value, "it has the wrong type")
+    if "entity" not in change:
+        raise invalid("entity", None, "name the entity")
+    if "document" in change and change.keys() & _OPERATIONS:
+        remedy = f"send either document, or {', '.join(_OPERATIONS)}"
+        raise invalid("document", change["document"], remedy)
+
+
 def _deltas_of(change: dict[str, Any]) -> list[Delta]:
+    """Return them in a node's order, which decides between operations on one field."""
     deltas = [_delta("set", *field) for field in change.get("patch", {}).items()]
-    deltas += [_delta("remove", path, None) for path in change.get("remove", ())]
     for operation in ("add", "concurrent"):
         deltas += [_delta(operation, *field) for field in change.get(operation, {}).items()]
     for operation in ("insert", "discard"):
         for path, members in change.get(operation, {}).items():
             deltas += _set_deltas(operation, path, members)
+    deltas += [_delta("remove", path, None) for path in change.get("remove", ())]
     if not deltas and not change.keys() & {"document", "ttl_s"}:
         raise invalid("patch", {}, "give at least one field to write")
     return deltas
@@ -315,6 +382,8 @@ def _deltas_of(change: dict[str, Any]) -> list[Delta]:
 
 def _set_deltas(operation: str, path: str, members: Sequence[Any]) -> list[Delta]:
     """Return one delta for all members, unless each may append an element of its own."""
+    if not isinstance(members, list | tuple):
+        raise invalid(f"{operation} {path}", members, "give a list of members")
     singles = [_delta(operation, path, member) for member in members]
     if not singles or "-" in singles[0].path:
         return [one._replace(value=[one.value]) for one in singles]

@@ -26,6 +26,8 @@ def any_calls(dice):
     for members in (*change.get("insert", {}).values(), *change.get("discard", {}).values()):
         members += [any_value(dice) for _ in range(dice.randrange(2))]
     fields, remove = change.pop("patch", {}), change.pop("remove", [])
+    if dice.random() < 0.5:
+        return [("patch", (fields,), {"remove": remove, **change})]
     patches = [("patch", (fields,), {"remove": remove})] if fields or remove else []
     return patches + [(method, (values,), {}) for method, values in change.items()]
 
@@ -53,6 +55,67 @@ async def test_random_calls_have_the_same_results(clients, seed):
             assert fake == real, history
     real, fake = [{one.entity: one async for one in client.entities()} for client in clients]
     assert fake == real
+
+
+async def test_one_change_has_every_operation_and_the_type(clients):
+    for client in clients:
+        await client.put("vm", {"power": "on", "task": "boot", "tags": ["hdd"]})
+        token = await client.patch(
+            "vm",
+            {"/power": "off"},
+            remove=["/task"],
+            add={"/stops": 1},
+            insert={"/tags": {"ssd"}},
+            discard={"/tags": ["hdd"]},
+            concurrent={"/host": "h3"},
+            type="vm",
+        )
+        vm = await client.get("vm", token=token)
+        assert vm.document == {"power": "off", "stops": 1, "tags": ["ssd"], "host": ["h3"]}
+        assert vm.type == "vm"
+
+        with pytest.raises(DwcpError, match="names no element"):
+            await client.patch("vm", {"/tags/3": "x"}, add={"/stops": 1})
+        token = await client.patch("vm", add={"/stops": 1})
+        assert (await client.get("vm", token=token)).document["stops"] == 2
+
+
+async def outcome_of_list(client, changes, **options):
+    """Return the refusal, if any, and all documents."""
+    token = refusal = None
+    try:
+        token = await client.write(changes, **options)
+    except DwcpError as error:
+        refusal = error.status, error.reason
+    return refusal, {row.entity: row.document async for row in client.query(token=token)}
+
+
+async def test_a_list_of_changes_is_checked_whole_and_repeated_safely(clients):
+    count_a, count_b = ({"entity": name, "add": {"/n": 1}} for name in "ab")
+    changes = [{"entity": "a", "document": {"disks": []}}, count_a, count_a, count_b]
+    stored = {"a": {"disks": [], "n": 2}, "b": {"n": 1}}
+    malformed = [
+        [],
+        [count_b] * 1_001,
+        [count_b, "a"],
+        [count_b, {"add": {"/n": 1}}],
+        [count_b, {"entity": "a", "set": {"/n": 1}}],
+        [count_b, {"entity": "a", "add": [1]}],
+        [count_b, {"entity": "a", "insert": {"/tags": "ssd"}}],
+        [count_b, {**count_a, "document": {}}],
+    ]
+    for client in clients:
+        for repeated in (changes, changes, [count_b, count_a]):
+            assert await outcome_of_list(client, repeated, idempotency_key="k") == (None, stored)
+
+        other = [{"entity": "c", "document": {}}, {"entity": "a", "add": {"/n": 5}}]
+        reused = await outcome_of_list(client, other, idempotency_key="k")
+        assert reused == ((422, "IdempotencyKeyReused"), stored)
+
+        misfit = [count_b, {"entity": "a", "patch": {"/disks/3": 1}}]
+        assert await outcome_of_list(client, misfit) == ((409, "Conflict"), stored)
+        for refused in malformed:
+            assert await outcome_of_list(client, refused) == ((400, "InvalidChange"), stored)
 
 
 def nested(depth):
