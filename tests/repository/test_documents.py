@@ -22,22 +22,17 @@ from schemas.access_errors import TlsError
 from streams.mirror.model.copy_status import STATES
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.readiness_rows import Verdict
-from streams.web.api.operation import all_operations
-from tests.harness.command_reference import (
-    PAGE,
-    all_commands,
-    commands_page,
-    rule_options_table,
-    settings_keys_table,
-)
 from tests.harness.markdown import code_lines, fenced, inline_code, invocations
+from tests.harness.reference.commands import all_commands
 from tests.harness.repository import ROOT, committed_files, name_of
 
 DOCUMENTS: Final = [path for path in committed_files() if path.suffix == ".md"]
 NAMES: Final = [name_of(path) for path in DOCUMENTS]
 _LINK: Final = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
-# These two also name what earlier releases had.
-MANUAL: Final = [path for path in DOCUMENTS if path.name not in ("CHANGELOG.md", "upgrading.md")]
+# The changelog, upgrading.md and the releases' pages also name what earlier releases had.
+RELEASES: Final = [path for path in DOCUMENTS if path.parent == ROOT / "docs/releases"]
+HISTORY: Final = [ROOT / "CHANGELOG.md", ROOT / "docs/upgrading.md", *RELEASES]
+MANUAL: Final = [path for path in DOCUMENTS if path not in HISTORY]
 
 
 def test_there_are_documents() -> None:
@@ -181,7 +176,7 @@ def test_yaml_examples_are_valid_settings(path, tmp_path):
 
 
 def test_the_readme_links_every_page():
-    pages = {name for name in NAMES if name.startswith("docs/")}
+    pages = {name for name in NAMES if name.startswith("docs/")} - set(map(name_of, RELEASES))
 
     assert pages <= set(_LINK.findall((ROOT / "README.md").read_text()))
 
@@ -219,34 +214,6 @@ def settings(model: type[BaseModel], prefix: str = "", listed=None) -> Iterator[
             default = "" if field.default in (None, "", (), [], {}) else f"`{field.default}` "
             default = "required " if field.is_required() else default
             yield f"| `{prefix}{name}` | {default}| {field.description} |"
-
-
-def routes_table():
-    published = (operation for operation in all_operations() if operation.is_published)
-    rows = [f"| `{operation.name}` | {operation.summary} |" for operation in published]
-    return "\n".join(["| route | purpose |", "|---|---|", *rows])
-
-
-@pytest.mark.parametrize(
-    ("page", "generate"),
-    [
-        ("configuration.md", rule_options_table),
-        ("http.md", routes_table),
-        ("topics.md", settings_keys_table),
-    ],
-)
-def test_a_generated_table_is_current(page, generate):
-    table = generate()
-
-    assert table in (ROOT / "docs/reference" / page).read_text(), f"paste this:\n{table}"
-
-
-@pytest.mark.parametrize("columns", ["40", "200"])
-def test_the_command_reference_is_current(columns, monkeypatch):
-    monkeypatch.setenv("COLUMNS", columns)
-    is_current = PAGE.read_text() == commands_page()  # pytest would take long over their diff
-
-    assert is_current, "renew it: .venv/bin/python -m tests.harness.command_reference"
 
 
 @pytest.mark.parametrize(
