@@ -1,7 +1,7 @@
 """`dwcp table`: share a keyed topic as a table between regions."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from itertools import groupby
 from typing import Any, Final
 
@@ -90,6 +90,9 @@ def add(  # noqa: PLR0913 - one for each option
 
     Run it in each region. A record puts its key's row, a tombstone deletes it, and the later write
     wins. DWCP only reads TOPIC. After Ctrl-C, the table goes on loading.
+
+    It is refused if the key-space TOPIC is encrypted or has other entities, or if another
+    application writes dwcp.table.TOPIC.
     """
     body = {"topic": topic, "read_only": read_only}
     if click.get_current_context().get_parameter_source("envelope") is not ParameterSource.DEFAULT:
@@ -102,7 +105,7 @@ def add(  # noqa: PLR0913 - one for each option
     if as_json:
         emit_json({**added, "status": row})
     if row is not None:
-        _show_loaded(row)
+        _show_loaded(row, shown_warnings=added.get("warnings", ()))
     if row is not None and _has_failed(row):
         raise SystemExit(FAILED)
 
@@ -258,7 +261,7 @@ def _has_failed(row: TableRow) -> bool:
     return not is_working or row.get("is_unreadable", False)
 
 
-def _show_loaded(row: TableRow) -> None:
+def _show_loaded(row: TableRow, shown_warnings: Collection[str]) -> None:
     if row["rows"] is not None:
         console.print(f"{row['rows']:,} row{'s' * (row['rows'] != 1)} published")
     if count := row["dead_letters"]:
@@ -268,7 +271,7 @@ def _show_loaded(row: TableRow) -> None:
     if row.get("is_unreadable"):
         console.print(f"no record of {row['topic']} can be read", style="red")
     _show_skipped(row)
-    _show_troubles(row["troubles"])
+    _show_troubles([trouble for trouble in row["troubles"] if trouble not in shown_warnings])
     if _has_failed(row):
         console.print("the table stays, and goes on once that is mended: see `dwcp table list`")
 

@@ -18,6 +18,7 @@ EVENTS_TEXT: Final = (
     "its records are change events of Debezium: give the envelope debezium to load their rows, or "
     "none to publish the events whole (`dwcp table add --envelope`)"
 )
+NO_ENVELOPE_WARNING: Final = f"it has no envelope, but {EVENTS_TEXT}"
 _TOPIC_CHARACTERS_MAX: Final = 249
 
 

@@ -9,7 +9,13 @@ from connectors.timing import now_s
 from schemas.errors import LogError, NotYetError, TableError, TopicMismatchError
 from streams.state.merged.takeover import check_not_foreign, prepare_topic
 from streams.state.snapshots.format import MergedNote
-from streams.state.tables.declarations import EVENTS_TEXT, PREFIX, UNSTATED_KEY, Table
+from streams.state.tables.declarations import (
+    EVENTS_TEXT,
+    NO_ENVELOPE_WARNING,
+    PREFIX,
+    UNSTATED_KEY,
+    Table,
+)
 from streams.state.tables.io.preview import InputPreview, preview
 from streams.state.tables.io.reader import has_plain_rows
 from streams.state.tables.io.tables import Tables
@@ -154,7 +160,7 @@ class Declaring:
 
 def _warnings(table: Table, seen: InputPreview) -> Iterator[str]:
     if seen.has_events:
-        yield f"{table.topic} has no envelope, but {EVENTS_TEXT}"
+        yield NO_ENVELOPE_WARNING
     if seen.lost_starts:
         number = min(seen.lost_starts)
         yield (

@@ -13,7 +13,7 @@ from schemas.partitioning import partition_of
 from streams.security.kafka_access import group_of
 from streams.state.merged.publishers import BEHIND_S, Publishers
 from streams.state.partitions.partition import OwnedPartition
-from streams.state.tables.declarations import EVENTS_TEXT, Table
+from streams.state.tables.declarations import NO_ENVELOPE_WARNING, Table
 from streams.state.tables.io.catalog import ShapeCatalog
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.input import Skipped, TableInput
@@ -99,7 +99,7 @@ class RunningTable:
         context, topic = self._context, self.table.topic
         own = [letters_warning(None)] if context.letters.count(topic) else []
         if topic in context.with_events and topic in context.unstated:
-            own.append(f"it has no envelope, but {EVENTS_TEXT}")
+            own.append(NO_ENVELOPE_WARNING)
         others = sorted({*self._regions_with_letters()} - {self._context.region})
         return [*own, *map(letters_warning, others)]
 
