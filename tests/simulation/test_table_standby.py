@@ -5,10 +5,16 @@ import asyncio
 import pytest
 
 from tests.harness.erasures import erase
-from tests.harness.simulated.region_loss import FAILBACK, FAILOVER, protected_regions
+from tests.harness.markdown import fenced
+from tests.harness.repository import ROOT
+from tests.harness.simulated.region_loss import FAILOVER, protected_regions
 from tests.harness.simulated.tables import Site, event
 
 TOPIC = "stock"
+PAGE = (ROOT / "docs/tables.md").read_text().replace("eu-west", "a").replace("us-east", "b")
+(MIRROR, *ADDS), (FAILBACK,) = (
+    [line.removeprefix("dwcp ") for line in block.splitlines()] for block in fenced(PAGE, "sh")
+)
 
 
 @pytest.fixture(autouse=True)
@@ -34,9 +40,9 @@ async def test_a_table_follows_a_failover_and_an_erasure_outlasts_the_failback(e
         home, standby = Site(loss.a, None), Site(loss.b, None)
         home.create(1, TOPIC)
         write(home, kept=1, both=1, deleted=1, erased=1)
-        await loss.run(f"mirror add {TOPIC} --from a --to b --same-name")
-        for name in "ab":
-            await loss.run(f"table add {TOPIC} --envelope {envelope} --region {name}")
+        await loss.run(MIRROR)
+        for add in ADDS:
+            await loss.run(add if envelope == "none" else f"{add} --envelope {envelope}")
         await asyncio.sleep(10)
         await shown(home, standby, kept=1, both=1, deleted=1, erased=1)
 
@@ -53,7 +59,7 @@ async def test_a_table_follows_a_failover_and_an_erasure_outlasts_the_failback(e
         await erase(loss.b.node, f"{TOPIC}/back", 30)
         await shown(home, standby, kept=1, both=3, new=3, stranded=2)
 
-        await loss.run(f"{FAILBACK} --yes --stranded {TOPIC}=merge --stranded-dir {tmp_path}")
+        await loss.run(f"{FAILBACK} --yes --stranded-dir {tmp_path}")
         write(home, last=4)
         await asyncio.sleep(10)
         await shown(home, standby, kept=1, both=3, new=3, stranded=2, last=4)

@@ -1,18 +1,30 @@
 """A region's broker is restored from a copy of its disk, and takes writes before its node runs."""
 
 import json
+import shlex
 import shutil
 
 from connectors.embedded.settings import DATA_NAME
 from streams.topics import STATE
 from tests.harness.cli import dwcp
 from tests.harness.faust_workers import documents, http
+from tests.harness.markdown import fenced
 from tests.harness.polling import eventually
 from tests.harness.regions import running_regions
+from tests.harness.repository import ROOT
 from tests.harness.servers import call
 from tests.harness.stock import StockKafka
 
 ADD = b'{"entity": "vm", "add": {"/n": 1}}'
+PAGE = (ROOT / "docs/rare-cases/state.md").read_text()
+
+
+def documented_steps(restored, peer):
+    """Return the arguments of each of the page's commands, for these two regions."""
+    text = PAGE.replace("kafka.us:9092", restored.broker.bootstrap)
+    text = text.replace("kafka.eu:9092", peer.broker.bootstrap)
+    text = text.replace("us-east", restored.name).replace("--region eu-west", f"--url {peer.url}")
+    return [shlex.split(block)[1:] for block in fenced(text, "sh")]
 
 
 def test_it_is_stopped_and_both_histories_are_saved(tmp_path):
@@ -51,9 +63,11 @@ def test_it_is_stopped_and_both_histories_are_saved(tmp_path):
         assert call(dwcp("state", "verify", "--url", west.url))[0] == 1
         until_total(35)
 
-        http(f"{west.url}/federation/evict", {"region": "east"})
-        clusters = ("--from", east.broker.bootstrap, "--bootstrap", west.broker.bootstrap)
-        eventually(lambda: call(dwcp("topics", "salvage", *clusters))[0] == 0, "the salvage")
-        again = json.loads(call(dwcp("topics", "salvage", *clusters, "--json"))[1])
+        compare, evict, salvage = documented_steps(east, west)
+        comparison = " ".join(call(dwcp(*compare))[1].split())
+        assert " ".join(fenced(PAGE, "text")[0].split()).removesuffix("...") in comparison
+        assert call(dwcp(*evict))[0] == 0
+        eventually(lambda: call(dwcp(*salvage))[0] == 0, "the salvage")
+        again = json.loads(call(dwcp(*salvage, "--json"))[1])
         assert again["partitions"][0]["saved"] == 0
         until_total(235)
