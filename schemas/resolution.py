@@ -6,6 +6,10 @@ records that use it.
 
 Avro would drop an unknown field, and put a default for a missing one or for an unknown symbol. We
 refuse a record instead where that would change what it writes.
+
+For example, the operation `upsert` is refused even if the writer's enum has a default. So is a
+`set` whose schema lacks `value`, a filled `hybridTimestamp` in place of `hybrid_timestamp`, and a
+filled field that has a meaning only in JSON, such as `ttl_s`.
 """
 
 import copy

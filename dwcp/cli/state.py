@@ -290,7 +290,7 @@ def skip(partition: int, offset: int, client: dict[str, Any], *, as_json: bool) 
     """Skip, in all regions, a record that this version cannot read.
 
     Run it against the cluster where the record was produced. The change is lost; upgrade the nodes
-    instead to keep it.
+    instead to keep it. Do not skip once any region is upgraded, because that one has applied it.
     """
     asyncio.run(_skip(client, partition, offset))
     if as_json:

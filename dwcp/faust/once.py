@@ -4,6 +4,10 @@ Faust's own `exactly_once` does not serve. It picks a record's transaction by th
 it goes to, and an offset's by the partition that was read; and it commits on a timer, also between
 an event's write and its acknowledgement. Here Faust only reads, and commits nothing: the group's
 offsets are written with the changes, and Faust goes back to them at each start and rebalance.
+
+A worker that is killed inside a transaction holds up its partitions of `dwcp.state` for up to 20 s.
+If Kafka has forgotten how that transaction ended, the next start waits for all open transactions
+there. With READ on that topic, it waits only for its own.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Linked regions for tests of your own services: a pytest plugin, see docs/services/faust.md."""
+"""Linked regions for tests of your services: a pytest plugin, see docs/services/testing.md."""
 
 import contextlib
 from collections.abc import Iterator

@@ -2,6 +2,8 @@
 
 The other regions keep the history that they had. What the restored log has instead is written to
 one of them as its own changes, with their first timestamps.
+
+An encrypted value stays readable only if its encryption key had reached that region.
 """
 
 import contextlib

@@ -12,6 +12,13 @@ concurrent  concurrent           a list: every value that nobody has replaced ye
 Fields are laid over the document in the order of their versions, and replace whatever is in their
 way. A put or delete removes only older registers, so the other types last as long as the entity's
 id. A tombstone hides all fields until the next put.
+
+Readers can also notice this:
+
+- A patch of `/a/b` turns an empty array at `/a` into an object. A remove of `/a/b` leaves any array
+  at `/a` as it is.
+- An empty `seen` covers none of the other regions' writes.
+- The amendment of a region on rules 2 can replace a concurrent write of its path under these rules.
 """
 
 from collections.abc import Mapping

@@ -2,6 +2,9 @@
 
 Both ends of a session name the last record that they have of the other's log. Each looks those up,
 and stops its partitions that lack them. Until then it sends nothing of its log.
+
+A peer cannot tell if it has only a state transfer so far, or if that record has expired. The
+comparison of regions then repairs documents, but not counters.
 """
 
 import asyncio

@@ -2,6 +2,9 @@
 
 The version vector names a write by its offset. If Kafka gives an offset to a second record, other
 regions take that for a duplicate. No node can mend this, so the partition waits for an operator.
+
+An unclean leader election can go unnoticed, if no node owns the partition meanwhile and no snapshot
+or peer has the lost records.
 """
 
 from collections.abc import Mapping

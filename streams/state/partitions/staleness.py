@@ -3,6 +3,9 @@
 The age of a partition's last record from a region is judged by our broker's clock, never by the
 node's. It is at least the time since the record was applied, by the monotonic clock. A record from
 the future has no known age, and neither has a replayed one: it may have been from the future.
+
+A clock that leads by less than 500 ms plus the link's delay goes unnoticed. Its region's data then
+looks fresher by that much.
 """
 
 import math

@@ -1,6 +1,10 @@
 """Reroutes the changes in partitions that somebody has added to `dwcp.state`.
 
 Entities cannot change partition, so nobody applies those. A stock producer still hashes over all.
+
+The owner of partition 0 reroutes them. Surplus partitions of `dwcp.replica.state`, `dwcp.snapshots`
+and `dwcp.mirror` do no harm. Those of `dwcp.merged` expire watch positions, and Faust's entity
+tables must be rebuilt. DWCP's other topics must keep their count.
 """
 
 import contextlib

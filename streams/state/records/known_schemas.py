@@ -8,6 +8,9 @@ The names in tables' records are noted with their subject, because each context 
 its own ids. Those in `dwcp.state` are noted without one, as all releases read them.
 
 Commands have no login at the registry. They note a name as wanted, and a node looks it up.
+
+A node learns a name's new meaning within 2 s. Until then, a record that also fits the old schema is
+read with that. Afterwards, one that its meanings read differently becomes a dead letter.
 """
 
 import asyncio

@@ -1,4 +1,9 @@
-"""An entity as two regions hold it, and what both hold from then on. Pure."""
+"""An entity as two regions hold it, and what both hold from then on. Pure.
+
+An intact copy wins over one that fails its checksum, and a newer write over an older one. What only
+one region has is kept, so a discarded member can come back. Of two values for the same write, an
+arbitrary one stays, and `dwcp state verify` names its field.
+"""
 
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -2,6 +2,15 @@
 
 An amendment takes effect where it stands in the log, in the origin too, so state remains a function
 of the logs. Changes that stand before it are reviewed as if it had been applied already.
+
+The amendment that undoes a refused change can leave a trace:
+
+- The change still renews a lifetime, and gives its type to an entity that had none.
+- An array or set of over 900,000 bytes that it overwrote is not restored.
+- A counter that it overwrote gets its initial value back, even if a concurrent put removed that.
+
+If a region is evicted between a change and its amendment, the amendment's values stay until the
+entity is dropped.
 """
 
 import contextlib

@@ -5,6 +5,9 @@ were aimed at the counter or set, and have another effect on such a value. So we
 show before and after that change and its amendment, and make up the difference.
 
 A refused insert of a member also counts as a new one, which our concurrent discard has not seen.
+
+A member that we discarded can still come back: if the entity is encrypted, or if we lacked a third
+region's change that the refusing region had.
 """
 
 from collections import deque

@@ -2,6 +2,10 @@
 
 A refused change is applied like any other, and its amendment writes back what its own region had.
 That erases a value of ours which had not arrived there, and only we still know that value.
+
+Our value is hidden until then, usually for one round trip. We cannot write it again without the
+entity's encryption keys, or if the change came by state transfer. If two regions write theirs
+again, the older one can win.
 """
 
 import contextlib

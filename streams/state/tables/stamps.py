@@ -7,6 +7,9 @@ The merge rules refuse stamps that are older than seven days. An *old* record is
 in the first quarter of an hour inside that limit, its *window*. The millisecond within the window
 is the record's hour since 1970, and a bit of the count says so. Windows move on with the clock, so
 `_outranks` decides between such rows, and the winner's region keeps it in the later window.
+
+A record from the future counts as written when it is loaded. In a backlog, it can so beat a write
+that was really later.
 """
 
 from typing import Final, NamedTuple

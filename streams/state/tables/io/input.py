@@ -1,4 +1,8 @@
-"""Follows one table's input for the state partitions that a node holds."""
+"""Follows one table's input for the state partitions that a node holds.
+
+If an unclean leader election removes records that were loaded, the input is read again from its
+start. The rows of the lost records stay.
+"""
 
 import asyncio
 import contextlib
