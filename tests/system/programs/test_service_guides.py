@@ -1,5 +1,6 @@
 """The guides to Faust and to testing work as written, in a folder of the reader's own."""
 
+import json
 import os
 import re
 import signal
@@ -10,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from connectors.embedded.host import free_port
-from dwcp.testing import Regions
 from tests.harness.markdown import fenced, saved_files
 from tests.harness.repository import ROOT
 from tests.harness.waiting import wait_until
@@ -76,26 +76,33 @@ def test_the_test_with_two_regions_passes(reader):
     assert is_shown(expected, output), output
 
 
-@LONG
-def test_the_faust_worker_counts_an_order_and_serves_its_monitor(reader):
-    config = {"state": {"merge_rules": 2}}
-    with Regions(reader.folder, ["eu-west"], config=config, backend="embedded") as regions:
-        region, log = regions["eu-west"], reader.folder / "worker.log"
-        addresses = {"127.0.0.1:19092": region.bootstrap, "6070": str(free_port())}
-        page = re.sub("|".join(addresses), lambda match: addresses[match[0]], FAUST)
-        start, order, look = fenced(page, "sh")
-        reader.saves({"shop.py": "\n\n".join(fenced(page, "python")), log.name: ""})
-        reader.types(f"dwcp context add eu-west --url {region.url}")
-        produce = "dwcp kafka console-producer --region eu-west --reader-property parse.key=true"
-        reader.types(f"""printf 'jam\\t{{"price": 3}}\\n' | {produce} --topic catalog""")
+@pytest.fixture
+def region(reader):
+    """The first region of `dwcp up`, whose usual ports may be taken."""
+    try:
+        yield json.loads(reader.types("dwcp up --regions eu-west --json"))["regions"][0]
+    finally:
+        reader.types("dwcp down")
 
-        pid = reader.types(f"{start.strip()} >{log.name} 2>&1 & echo $!").split()[-1]
-        try:
-            reader.types(order)
-            for line in ("tea {'sold': 2}", "jam {'price': 3}", "product: tea"):
-                wait_until(lambda line=line: line in log.read_text(), 120, f"{line} in {log}")
-            output = reader.types(look)
-        finally:
-            os.kill(int(pid), signal.SIGKILL)
+
+@LONG
+def test_the_faust_worker_counts_an_order_and_serves_its_monitor(reader, region):
+    addresses = {"127.0.0.1:19092": region["bootstrap"], "6070": str(free_port())}
+    page = re.sub("|".join(addresses), lambda match: addresses[match[0]], FAUST)
+    start, order, look = fenced(page, "sh")
+    log = reader.folder / "worker.log"
+    reader.saves({"shop.py": "\n\n".join(fenced(page, "python")), log.name: ""})
+    reader.types("dwcp kafka topics --region eu-west --create --topic catalog")
+    produce = "dwcp kafka console-producer --region eu-west --reader-property parse.key=true"
+    reader.types(f"""printf 'jam\\t{{"price": 3}}\\n' | {produce} --topic catalog""")
+
+    pid = reader.types(f"{start.strip()} >{log.name} 2>&1 & echo $!").split()[-1]
+    try:
+        reader.types(order)
+        for line in ("tea {'sold': 2}", "jam {'price': 3}", "product: tea"):
+            wait_until(lambda line=line: line in log.read_text(), 120, f"{line} in {log}")
+        output = reader.types(look)
+    finally:
+        os.kill(int(pid), signal.SIGKILL)
 
     assert is_shown(fenced(page, "text")[0], output), output
