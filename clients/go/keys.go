@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -21,6 +22,8 @@ type Keys struct {
 	client Client
 	mutex  sync.Mutex
 	idle   map[string][]*session // by key-space
+
+	isReadRefused atomic.Bool // nodes count refusals, so a message is not worth a second one
 }
 
 // A session remembers only its last command, so concurrent writes each take their own.

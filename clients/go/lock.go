@@ -71,9 +71,37 @@ func (k *Keys) Leader(ctx context.Context, name string) (Leader, error) {
 }
 
 // Lock waits for a lock, behind those who came earlier. To elect a leader, let every candidate call
-// it. ctx bounds only the wait.
+// it. ctx bounds only the wait. At its deadline the error names the holder, if that can be read.
 func (k *Keys) Lock(ctx context.Context, name string, options LockOptions) (*Lock, error) {
-	key, place := lockKey(name), newWaiter()
+	key, began := lockKey(name), time.Now()
+	lock, err := k.await(ctx, key, options)
+	deadline, hasDeadline := ctx.Deadline()
+	if !hasDeadline || ctx.Err() == nil || !errors.Is(err, context.DeadlineExceeded) {
+		return lock, err
+	}
+	grace, cancel := context.WithDeadline(context.WithoutCancel(ctx), deadline.Add(leaveGrace))
+	defer cancel()
+	waited := max(deadline.Sub(began), 0).Round(10 * time.Millisecond)
+	if holder := k.holderOf(grace, key); holder != "" {
+		return nil, fmt.Errorf("%w: gave up after %v, as it is held by %.200q", err, waited, holder)
+	}
+	return nil, fmt.Errorf("%w: gave up after %v", err, waited)
+}
+
+// holderOf reads a lock's holder for a message. It is empty if that is not known.
+func (k *Keys) holderOf(ctx context.Context, key string) string {
+	if k.isReadRefused.Load() {
+		return ""
+	}
+	leader, err := k.Leader(ctx, key)
+	if Reason(err) == "Forbidden" || Reason(err) == "Unauthorized" {
+		k.isReadRefused.Store(true)
+	}
+	return leader.Holder
+}
+
+func (k *Keys) await(ctx context.Context, key string, options LockOptions) (*Lock, error) {
+	place := newWaiter()
 	for mayRead := true; ; {
 		asked := time.Now()
 		lock, version, err := k.take(ctx, key, options, place)
@@ -102,8 +130,26 @@ func (k *Keys) Lock(ctx context.Context, name string, options LockOptions) (*Loc
 func (k *Keys) TryLock(ctx context.Context, name string, options LockOptions) (*Lock, error) {
 	place := newWaiter()
 	place.isLeaving = true
-	lock, _, err := k.take(ctx, lockKey(name), options, place)
+	key := lockKey(name)
+	lock, version, err := k.take(ctx, key, options, place)
+	var refusal *Error
+	if errors.As(err, &refusal) && refusal.Reason == "Conflict" {
+		refusal.Message = key + " " + k.obstacle(ctx, key, version)
+	}
 	return lock, err
+}
+
+// obstacle says why a lock of this version was refused.
+func (k *Keys) obstacle(ctx context.Context, key string, version int64) string {
+	if version == 0 {
+		return "goes to an earlier waiter"
+	}
+	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
+	defer cancel()
+	if holder := k.holderOf(ctx, key); holder != "" {
+		return fmt.Sprintf("is held by %.200q", holder)
+	}
+	return "is held by another client"
 }
 
 // A waiter is a place in a lock's queue. With its ticket it gets that place from any leader.

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -186,6 +187,28 @@ func TestAWaiterKeepsItsTicketAndFreesALockThatCameTooLate(t *testing.T) {
 	equal(t, errors.Is(err, context.Canceled) && !errors.Is(err, ErrOutcomeUnknown), true)
 	equal(t, strings.Replace(requests()[2], "&ticket=7", "&ticket=7&wait_s=0", 1), requests()[3])
 	equal(t, strings.Contains(requests()[5], `"expected":3`), true)
+}
+
+func TestALockThatIsNotGrantedNamesItsHolderAndTheWait(t *testing.T) {
+	session, held := `200 {"session": 1}`, `409 {"error": {"reason": "Conflict"}, "version": 2, "ticket": 7}`
+	holder := `200 {"value": "node 1", "version": 2}`
+	client, _ := scripted(t, session, held, holder)
+	_, err := NewKeys(client).TryLock(t.Context(), "a", LockOptions{})
+	equal(t, err.Error(), `dwcp: Conflict: locks/a is held by "node 1"`)
+
+	client, _ = scripted(t, session, held, holder)
+	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+	defer cancel()
+	_, err = NewKeys(client).Lock(ctx, "a", LockOptions{})
+	equal(t, errors.Is(err, context.DeadlineExceeded), true)
+	equal(t, regexp.MustCompile(`gave up after \d+ms, as it is held by "node 1"$`).MatchString(err.Error()), true)
+
+	client, requests := scripted(t, session, held, `403 {"error": {"reason": "Forbidden"}}`, held)
+	for keys := NewKeys(client); len(requests()) < 4; {
+		_, err = keys.TryLock(t.Context(), "a", LockOptions{})
+		equal(t, err.Error(), "dwcp: Conflict: locks/a is held by another client")
+	}
+	equal(t, len(requests()), 4)
 }
 
 func TestAPageThatBreaksOffIsAskedForAgain(t *testing.T) {

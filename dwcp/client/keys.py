@@ -188,15 +188,9 @@ class Keys:
                 with _translated(key, ttl_s):
                     holding = keys._locks.hold(key, holder, ttl_s, wait_s)
                     lock = await stack.enter_async_context(holding)
-            except ConflictError:
-                raise UnavailableError(f"{key} is held by {await keys._holder(key)}") from None
+            except ConflictError as error:
+                raise UnavailableError(str(error)) from None
             yield lock
-
-    async def _holder(self, key: str) -> str:
-        with contextlib.suppress(AccessRefusedError):
-            if self._locks.may_read and (held := await self.get(key)).version:
-                return repr(held.value)
-        return "another client"
 
 
 @contextlib.contextmanager

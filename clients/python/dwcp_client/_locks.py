@@ -97,7 +97,13 @@ class Locks:
     ) -> AsyncIterator[Lock]:
         """Hold a lock; raises `Conflict` if it is still held after `wait_s`."""
         waiter = _Waiter(key, math.inf if wait_s is None else time.monotonic() + wait_s)
-        lock, lease_start_s = await self._take(waiter, holder, ttl_s)
+        try:
+            lock, lease_start_s = await self._take(waiter, holder, ttl_s)
+        except DwcpError as error:
+            if error.reason == "Conflict":
+                obstacle = await self._obstacle(key, error.details["version"])
+                error.args = (f"{key} {obstacle}: gave up after waiting {wait_s:g} s",)
+            raise
         renewing = asyncio.create_task(self._keep(lock, ttl_s, lease_start_s))
         try:
             yield lock
@@ -108,6 +114,21 @@ class Locks:
                 await asyncio.wait([self._release_later(key, lock.fence)], timeout=_LEAVE_S)
             else:
                 await self._release(key, lock.fence, ttl_s)
+
+    async def _obstacle(self, key: str, version: int) -> str:
+        """Say who has a lock. A refusal does not tell, because its caller may not be let read."""
+        if not version:
+            return "goes to an earlier waiter"
+        holder = None
+        try:
+            if self.may_read:
+                async with asyncio.timeout(_LEAVE_S):
+                    holder, _ = await self._commands.get(key)
+        except DwcpError as error:
+            self.may_read = error.status not in _REFUSED
+        except TimeoutError:
+            pass
+        return f"is held by {holder!r:.200}" if holder else "is held by another client"
 
     async def _release(self, key: str, fence: int, timeout_s: float) -> None:
         """Release a lock, and go on in the background after a failure or a cancellation."""

@@ -9,6 +9,7 @@ import pytest
 from dwcp_client import Client, DwcpError
 
 from dwcp.client.keys import Keys
+from schemas.consensus_errors import UnavailableError
 from streams import topics
 from streams.consensus.io.lock_turns import ABSENCE_S, FRESH_S, HOLD_S_MAX
 from streams.consensus.plain_waiters import WATCHER_S
@@ -227,11 +228,26 @@ async def test_a_waiter_cancelled_during_its_grant_frees_the_lock(
 async def test_a_waiter_that_has_given_up_keeps_no_place(nodes):
     async with Client(nodes[1].url) as client:
         async with held(nodes[0]):
-            with pytest.raises(DwcpError, match="has version"):
+            with pytest.raises(DwcpError, match="is held by another client"):
                 async with client.keys.lock("a", wait_s=2.5):
                     pass
         async with client.keys.lock("a", wait_s=0) as lock:
             assert lock.fence
+
+
+@pytest.mark.parametrize("wait_s", [0, 2.5])
+async def test_a_wait_that_ends_names_the_holder_and_the_timeout(nodes, wait_s):
+    message = f"locks/a is held by 'node 1': gave up after waiting {wait_s} s"
+    async with Client(nodes[1].url) as client, client.keys.lock("a", holder="node 1") as lock:
+        with pytest.raises(DwcpError) as refused:
+            async with client.keys.lock("a", wait_s=wait_s):
+                pass
+        with pytest.raises(UnavailableError) as refused_command:
+            async with Keys(nodes[1].url).lock("a", wait_s=wait_s):
+                pass
+
+    assert str(refused.value) == str(refused_command.value) == message
+    assert (refused.value.reason, refused.value.details["version"]) == ("Conflict", lock.fence)
 
 
 async def test_a_try_that_had_to_wait_for_a_leader_gets_a_free_lock(nodes):
