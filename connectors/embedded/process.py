@@ -26,6 +26,7 @@ class GuardedProcess:
         self._guard = guard
         self._leash = leash
         self._stop_timeout_s = timeout_s
+        self._is_suspended = False
         self.pid: Final = pid
         """Process id of the command itself, not of its guard."""
 
@@ -91,6 +92,21 @@ class GuardedProcess:
         """Exit code of the command, 128 + N after signal N; None while it runs."""
         return self._guard.returncode
 
+    @property
+    def is_suspended(self) -> bool:
+        """Whether it stands still between `suspend` and `resume`."""
+        return self._is_suspended
+
+    def suspend(self) -> None:
+        """Halt the command's process group, in a way that it cannot ignore."""
+        self._is_suspended = True
+        self._signal_group(signal.SIGSTOP)
+
+    def resume(self) -> None:
+        """Let it go on after `suspend`."""
+        self._is_suspended = False
+        self._signal_group(signal.SIGCONT)
+
     async def wait(self) -> int:
         """Wait until the command has ended, asked or not, and return its exit code."""
         code = await self._guard.wait()
@@ -105,7 +121,10 @@ class GuardedProcess:
         """End the command, in an orderly way if it lets itself; return its exit code.
 
         Takes the stop time-out and a little more at most. More calls than one do no harm.
+        A suspended command is killed, and never runs again.
         """
+        if self._is_suspended:
+            self._signal_group(signal.SIGKILL)
         self._leash.close()
         try:
             async with asyncio.timeout(self._stop_timeout_s + _GUARD_MARGIN_S):

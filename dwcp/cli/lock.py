@@ -1,22 +1,27 @@
 """`dwcp lock`: run a command while a lock is held."""
 
 import asyncio
+import functools
 import os
 import signal
 import socket
 import sys
-from typing import TYPE_CHECKING, Final
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Final, Self
 
 import click
 
+from connectors.embedded.process import GuardedProcess
 from dwcp.cli.client import access_options, url_option
 from dwcp.cli.output import reports_errors
 from dwcp.client.http import NodeAccess
 from schemas.consensus_errors import LockLostError
-from schemas.errors import ConfigError
+from schemas.errors import ConfigError, DwcpError
 
 if TYPE_CHECKING:
     from dwcp.client.keys import Lock
+
+_Renew = Callable[[], Awaitable[None]]
 
 _INTERRUPTED: Final = 130
 _KILL_SHARE: Final = 0.8  # of the time that is left of a lease when it counts as lost
@@ -62,6 +67,10 @@ def run(
     DWCP_FENCE holds a fencing token, which increases with each holder. Pass it to the guarded
     resource, which should reject lower tokens. COMMAND is stopped if the lock is lost, and gets no
     standard input.
+
+    Ctrl-Z suspends COMMAND too, and nothing renews the lease meanwhile. After `fg` or `bg`, COMMAND
+    goes on if the lock is still held, and is killed otherwise. No other suspension, such as by
+    SIGSTOP, reaches it.
     """
     from dwcp.client.keys import STOP_SHARE, Keys  # noqa: PLC0415 - `dwcp --help` stays fast
 
@@ -80,7 +89,8 @@ def run(
             Keys(url, access) as keys,
             keys.lock(name, holder=holder, ttl_s=ttl_s, wait_s=wait_s) as held,
         ):
-            return await _run_while_held(command, held, ttl_s * STOP_SHARE * _KILL_SHARE)
+            renew = functools.partial(keys.renew, held.key, held.fence, ttl_s)
+            return await _run_while_held(command, held, renew, ttl_s * STOP_SHARE * _KILL_SHARE)
 
     try:
         sys.exit(asyncio.run(hold()))
@@ -88,30 +98,83 @@ def run(
         sys.exit(_INTERRUPTED)
 
 
-async def _run_while_held(command: tuple[str, ...], held: "Lock", stop_s: float) -> int:
+async def _run_while_held(
+    command: tuple[str, ...], held: "Lock", renew: _Renew, stop_s: float
+) -> int:
     """Return the command's exit code.
 
     Raises:
         LockLostError: The lock was lost before the command ended.
     """
-    from connectors.embedded.process import GuardedProcess  # noqa: PLC0415
-
     environment = {**os.environ, "DWCP_FENCE": str(held.fence)}
-    try:
-        process = await GuardedProcess.start(
-            command, stop_timeout_s=stop_s, is_whole_group=True, env=environment
-        )
-    except OSError as error:
-        raise ConfigError("COMMAND", command[0], f"cannot run it ({error})") from error
-    ended = asyncio.ensure_future(process.wait())
-    lost = asyncio.ensure_future(held.lost.wait())
-    try:
-        await asyncio.wait((ended, lost), return_when=asyncio.FIRST_COMPLETED)
-    except asyncio.CancelledError:  # a signal to us is one to the command
-        return await process.stop()
-    finally:
-        lost.cancel()
-    if ended.done():
-        return ended.result()
-    await process.stop()
+    with _CtrlZ() as ctrl_z:
+        try:
+            process = await GuardedProcess.start(
+                command, stop_timeout_s=stop_s, is_whole_group=True, env=environment
+            )
+        except OSError as error:
+            raise ConfigError("COMMAND", command[0], f"cannot run it ({error})") from error
+        try:
+            while process.exit_code is None and not held.lost.is_set():
+                await _first_of(process.wait(), held.lost.wait(), ctrl_z.is_pressed.wait())
+                if ctrl_z.is_pressed.is_set():
+                    process.suspend()
+                    ctrl_z.suspend_us()
+                    await _resume_if_held(process, held, renew)
+        except asyncio.CancelledError:  # a signal to us is one to the command
+            await _resume_if_held(process, held, renew)
+            return await process.stop()
+        if process.exit_code is not None:
+            return await process.wait()
+        was_suspended = process.is_suspended
+        await process.stop()
+    if was_suspended:
+        raise LockLostError(f"{held.key} was lost while the command was suspended: it was killed")
     raise LockLostError(f"{held.key} was not renewed in time: the command was stopped")
+
+
+async def _resume_if_held(process: GuardedProcess, held: "Lock", renew: _Renew) -> None:
+    """Let a suspended command go on once the lease is renewed, or else count the lock as lost."""
+
+    async def resume() -> None:
+        try:
+            await renew()
+        except DwcpError:
+            held.lost.set()
+        else:
+            process.resume()
+
+    if process.is_suspended:
+        await _first_of(resume(), held.lost.wait())
+
+
+async def _first_of(*waits: Awaitable[object]) -> None:
+    tasks = [asyncio.ensure_future(wait) for wait in waits]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in tasks:
+            task.cancel()
+
+
+class _CtrlZ:
+    """Holds Ctrl-Z back. The command has a session of its own, so it would run on without us."""
+
+    def __init__(self) -> None:
+        self.is_pressed = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+
+    def __enter__(self) -> Self:
+        if signal.getsignal(signal.SIGTSTP) is not signal.SIG_IGN:
+            self._loop.add_signal_handler(signal.SIGTSTP, self.is_pressed.set)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._loop.remove_signal_handler(signal.SIGTSTP)
+
+    def suspend_us(self) -> None:
+        """Let it take its usual effect, and return after the shell's `fg` or `bg`."""
+        self.is_pressed.clear()
+        self._loop.remove_signal_handler(signal.SIGTSTP)
+        signal.raise_signal(signal.SIGTSTP)
+        self._loop.add_signal_handler(signal.SIGTSTP, self.is_pressed.set)

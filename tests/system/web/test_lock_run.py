@@ -1,10 +1,19 @@
 """`dwcp lock run` and the processes that it starts."""
 
 import asyncio
+import contextlib
+import os
+import pty
+import shlex
 import signal
 import sys
+from collections.abc import AsyncIterator
 from pathlib import Path
 
+import pytest
+
+from tests.harness.releases import CURRENT
+from tests.harness.waiting import pause_s, until
 from tests.harness.web_node import WebNode
 
 
@@ -48,3 +57,84 @@ async def test_nothing_that_a_command_started_outlives_its_lock(nodes: list[WebN
     assert not is_running(started)
     _, shown = await nodes[0].get("/consensus")
     assert shown["groups"][0]["locks"] == []
+
+
+class Shell:
+    """An interactive shell on a terminal of its own, with job control."""
+
+    def __init__(self, screen: int, folder: Path) -> None:
+        self._screen, self._folder = screen, folder
+        self.shown = ""
+
+    def type(self, keys: str) -> None:
+        os.write(self._screen, keys.encode())
+
+    def shows(self, text: str) -> bool:
+        with contextlib.suppress(BlockingIOError):
+            self.shown += os.read(self._screen, 65_536).decode()
+        return text in self.shown
+
+    def work_done(self) -> str:
+        work = self._folder / "work"
+        return work.read_text() if work.exists() else ""
+
+    async def suspend_worker(self, url: str) -> str:
+        """Run a job under a lock, whose child works until Ctrl-Z; return what it has done."""
+        script = (
+            "trap '' TSTP; trap 'echo cleanup >> work; exit 9' TERM; "
+            "while :; do echo step >> work; sleep 0.01; done & wait"
+        )
+        words = ["-m", "dwcp", "lock", "run", "backup", "--url", url, "--", "sh", "-c", script]
+        self.type(f"{shlex.join([sys.executable, *words])}\n")
+        await until(self.work_done, 60, "the job's start")
+        return await self.press_ctrl_z()
+
+    async def press_ctrl_z(self) -> str:
+        self.shown = ""
+        self.type("\x1a")
+        await until(lambda: self.shows("Stopped"), 30, "the shell's prompt")
+        await pause_s(0.1)  # a write that had begun
+        work = self.work_done()
+        await pause_s(0.3)
+        assert self.work_done() == work
+        return work
+
+
+@pytest.fixture
+async def shell(tmp_path: Path) -> AsyncIterator[Shell]:
+    login = "import os; os.login_tty(0); os.execvp('bash', ['bash', '--norc', '--noediting', '-i'])"
+    screen, terminal = pty.openpty()
+    os.set_blocking(screen, False)
+    environment = {**CURRENT.env, "LC_ALL": "C", "HISTFILE": os.devnull}
+    bash = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", login, stdin=terminal, cwd=tmp_path, env=environment
+    )
+    try:
+        yield Shell(screen, tmp_path)
+    finally:
+        os.close(screen)  # the hang-up ends the shell and its jobs
+        os.close(terminal)
+        await bash.wait()
+
+
+async def test_ctrl_z_suspends_the_command_and_fg_resumes_it_under_its_lock(nodes, shell):
+    work = await shell.suspend_worker(nodes[0].url)
+
+    shell.type("fg\n")
+    await until(lambda: shell.work_done() != work, 30, "more work")
+    await shell.press_ctrl_z()
+
+    shell.type("kill %1\n")
+    await until(lambda: "cleanup" in shell.work_done(), 30, "an orderly end")
+
+
+async def test_a_command_whose_lock_passed_on_during_ctrl_z_never_runs_again(nodes, shell):
+    work = await shell.suspend_worker(nodes[0].url)
+    await nodes[0].post("/kv/locks/backup", {"value": "the next holder"})
+
+    shell.type('fg; echo "exit code $?"\n')
+    await until(lambda: shell.shows("exit code 3"), 30, "the job's end")
+
+    assert "locks/backup was lost while the command was suspended" in shell.shown
+    assert shell.work_done() == work
+    assert (await nodes[0].get("/kv/locks/backup"))[1]["value"] == "the next holder"
