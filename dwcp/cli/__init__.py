@@ -22,44 +22,42 @@ from dwcp.deprecated.commands import GroupWithAliases
 from schemas.errors import DwcpError
 
 _SECTIONS: Final = {
-    "Try it on this machine": {
-        "up": "Start linked regions.",
+    "Everyday commands": {  # they fit on the first screen
+        "up": "Start linked regions on this machine, to try DWCP.",
         "down": "Stop the regions that `dwcp up` started.",
-        "demo": "Run three regions under load and check that they converge.",
-        "kafka": "Run the embedded broker and Kafka's tools; print ACLs.",
-    },
-    "Replicate": {
+        "status": "Show the health of nodes and links.",
         "mirror": "Mirror topics, fail consumer groups over, replace MirrorMaker.",
         "state": "Read, change, watch or dump shared state.",
         "table": "Share a keyed topic as a table between regions.",
-        "produce": "Write entity documents (JSONL) into a region.",
+        "kv": "Get, put, dump and load linearizable keys; list locks.",
+        "lock": "Run a command while holding a lock.",
         "log": "List, read and take over the consensus logs of services.",
         "move": "Move disk images and running guests to another region.",
-        "moves": "List and cancel the moves of a region.",
-    },
-    "Lose a region": {
         "failover": "Take over a lost region's topics, groups, keys and logs.",
         "failback": "Bring home what a failover has taken over.",
-    },
-    "Run nodes": {
         "start": "Run a region's node.",
         "config": "Show, check, compare or import configuration files.",
+    },
+    "Try and load": {
+        "demo": "Run three regions under load and check that they converge.",
+        "kafka": "Run the embedded broker and Kafka's tools; print ACLs.",
+        "produce": "Write entity documents (JSONL) into a region.",
+    },
+    "Regions and links": {
         "federation": "Add and remove regions, and share resources.",
         "link": "Show links and limit their rate.",
         "hde": "Create and list compression baselines.",
         "quota": "Set Kafka's produce and fetch quotas.",
     },
     "Diagnose and recover": {
-        "status": "Show the health of nodes and links.",
         "deadletter": "List, show and replay records that could not be applied.",
         "topics": "Recover from truncated or recreated internal topics.",
         "support": "Write a diagnostics bundle without secrets.",
     },
-    "Coordinate and plan": {
-        "kv": "Get, put, dump and load linearizable keys; list locks.",
-        "lock": "Run a command while holding a lock.",
+    "Plan and move work": {
         "place": "Place a task graph so that few bytes cross the WAN.",
         "balance": "Compare the regions' load, and move tasks.",
+        "moves": "List and cancel the moves of a region.",
         "forecast": "Train and backtest bandwidth forecasts.",
     },
     "Security": {
@@ -74,6 +72,16 @@ _SECTIONS: Final = {
     },
 }
 _COMMANDS: Final = sorted(name for section in _SECTIONS.values() for name in section)
+# What people type from habit, and the commands that may do that. Spelling would suggest others.
+_SYNONYMS: Final = {
+    ("list", "ls", "query", "scan"): ("list", "dump", "status", "show"),
+    ("show", "read", "describe"): ("get", "show", "status", "list"),
+    ("set", "write", "create"): ("put", "set", "add"),
+    ("delete", "del", "rm"): ("delete", "remove"),
+    ("export", "backup"): ("dump",),
+    ("stop",): ("down", "pause", "cancel"),
+}
+_LIKENESS_MIN: Final = 0.65  # two swapped letters of three pass, but not `list` for `insert`
 
 
 class _Lazy(GroupWithAliases):
@@ -138,6 +146,11 @@ class _Lazy(GroupWithAliases):
             subcommand.short_help = subcommand.get_short_help_str(limit=sys.maxsize)
         return command
 
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the commands before the options."""
+        self.format_commands(ctx, formatter)
+        click.Command.format_options(self, ctx, formatter)
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the overview without importing anything."""
         del ctx
@@ -174,39 +187,33 @@ def _name_variables(command: click.Command, prefix: str) -> None:
 
 
 def _suggestion(error: click.UsageError) -> str:
-    """Return the nearest name where a command is mistyped."""
+    """Return the command that was probably meant."""
     group = error.ctx and error.ctx.command
     if error.ctx is None or not isinstance(group, click.Group):
         return ""
     typed = error.message.removeprefix("No such command ").strip("'.")
-    near = difflib.get_close_matches(typed, group.list_commands(error.ctx), 1)
+    names = group.list_commands(error.ctx)
+    synonyms = next((meant for words, meant in _SYNONYMS.items() if typed in words), None)
+    if synonyms is None:
+        near = difflib.get_close_matches(typed, names, 1, _LIKENESS_MIN)
+    else:
+        near = [name for name in synonyms if name in names]
     return f" Did you mean {near[0]!r}?" if near else ""
 
 
 @click.group(
     cls=_Lazy,
-    epilog="Commands find their node by --region, --url or DWCP_URL; else by `dwcp context`; else "
-    "among those that `dwcp up` or `dwcp mirror run` started.\n\n"
-    "Every option has an environment variable, such as DWCP_START_CONFIG for `start --config`. "
-    "An option's help names any that differs from this pattern.",
-    help="""Cross-region replication for Kafka.
-
-\b
-  Share state between regions   dwcp state
-  Share a topic as a table      dwcp table
-  Fail a Raft service over      dwcp log
-  Lock, and elect leaders       dwcp lock, dwcp kv
-  Move and place VMs            dwcp move, dwcp place
-  Mirror topics exactly once    dwcp mirror
-
-\b
-To try it on this machine:
-  dwcp up
-
-\b
+    epilog="""\b
 To replace MirrorMaker 2, with its own file:
   dwcp mirror doctor mm2.properties   # check the file and the clusters
-  dwcp mirror run mm2.properties      # continue where MirrorMaker stopped""",
+  dwcp mirror run mm2.properties      # continue where MirrorMaker stopped
+
+Commands find their node by --region, --url or DWCP_URL; else by `dwcp context`; else among those
+that `dwcp up` or `dwcp mirror run` started.
+
+Every option has an environment variable, such as DWCP_START_CONFIG for `start --config`. An
+option's help names any that differs from this pattern.""",
+    help="Cross-region replication for Kafka. `dwcp COMMAND --help` explains a command.",
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.version_option(dwcp.__version__)

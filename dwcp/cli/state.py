@@ -17,12 +17,13 @@ from rich.table import Table
 from connectors.urls import named_path
 from dwcp.cli.client import access_options, region_options
 from dwcp.cli.kafka_option import kafka_options
-from dwcp.cli.literal import json_text, safe_json, shell_command
+from dwcp.cli.literal import json_text, safe_json, shell_command, styled
 from dwcp.cli.output import console, emit_json, json_option, progress_console, reports_errors
 from dwcp.client.http import NodeAccess, get_json, get_lines, post_json
 from dwcp.client.writes import write_changes
-from schemas.errors import ConfigError, NodeError
+from schemas.errors import ConfigError, InvalidChangeError, NodeError
 from schemas.text.arguments import json_or_text
+from schemas.tokens import read_token
 
 prefix_option = click.option("--prefix", default="", help="Only entities whose id has this prefix.")
 type_option = click.option("--type", "kind", help="Only entities of this type.")
@@ -135,7 +136,11 @@ async def _watched(
 @type_option
 @where_option
 @click.option("--limit", type=click.IntRange(min=1), help="At most this many, ordered by id.")
-@click.option("--after", metavar="ID", help="Begin after this id: the last of the previous page.")
+@click.option(
+    "--after",
+    metavar="ID",
+    help="Begin after this id: the last of the previous page. It is no consistency token.",
+)
 @click.option(
     "--complete",
     is_flag=True,
@@ -160,6 +165,13 @@ def dump(
 
     del as_json  # for @reports_errors
     params = _filter_params(prefix, kind, **filters)
+    if _looks_like_token(after := params.get("after", "")):  # an id may, so it is not refused
+        read = shell_command("dwcp", "state", "get", "ENTITY", "--after", after)
+        progress_console.print(
+            styled("warning:", "yellow"),
+            f"--after looks like a consistency token, but this dump begins after that id, and "
+            f"waits for nothing. To wait for a write, run `{read}`, and then dump without --after",
+        )
     if not complete:
         lines = dump_lines(url, params, access)
     elif any(params.values()):
@@ -171,6 +183,14 @@ def dump(
 
         lines = complete_dump(url, access)
     progress_console.print(f"{asyncio.run(_print_dump(lines, dump_line_text)):,} entities")
+
+
+def _looks_like_token(text: str) -> bool:
+    try:
+        regions = [region for vector in read_token(text).values() for region in vector]
+    except InvalidChangeError:
+        return False
+    return any(not region.isdecimal() for region in regions)  # such as in the version 1.2.3
 
 
 async def _print_dump(
@@ -187,8 +207,25 @@ async def _print_dump(
     return count
 
 
+def _require_complete(_context: click.Context, _argument: click.Parameter, path: Path) -> Path:
+    """Refuse an ordinary dump before click demands --config, which would not help with it."""
+    from dwcp.inputs.documents import read_jsonl  # noqa: PLC0415 - `dwcp --help` stays fast
+
+    first = next(read_jsonl(path), None) if path and path.is_file() else None
+    if first is not None and first.region is None:
+        load = shell_command("dwcp", "produce", "--input", str(path))
+        remedy = f"load it with `{load}`; restore takes only what `dump --complete` has printed"
+        raise ConfigError("dump", str(path), f"this is an ordinary dump: {remedy}")
+    return path
+
+
 @state.command()
-@click.argument("path", metavar="DUMP", type=click.Path(path_type=Path, dir_okay=False))
+@click.argument(
+    "path",
+    metavar="DUMP",
+    type=click.Path(path_type=Path, dir_okay=False),
+    callback=_require_complete,
+)
 @click.option(
     "--config",
     "config_path",
@@ -203,7 +240,7 @@ def restore(path: Path, config_path: Path, url: str, access: NodeAccess, *, as_j
     """Make a region of a new federation equal to its `dump --complete`.
 
     Only what is missing or differs is written, so it is safe to repeat. Run it in one region after
-    the other, until none writes anything.
+    the other, until none writes anything. To load an ordinary dump, use `dwcp produce`.
     """
     if path.exists() and not path.is_file():
         raise ConfigError("dump", str(path), "give a file, because it is read more than once")

@@ -30,6 +30,46 @@ def test_a_mistyped_command_gets_the_nearest_name() -> None:
     assert "Did you mean" not in run("mirror", "zzz").output
 
 
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("state list", "dump"),
+        ("state set", "put"),
+        ("state rm", "delete"),
+        ("state gte", "get"),
+        ("kv list", "dump"),
+        ("mirror delete", "remove"),
+        ("stop", "down"),
+        ("state import", None),
+    ],
+)
+def test_a_word_of_habit_gets_the_command_that_does_it(typed, meant):
+    advice = run(*typed.split()).output.partition("Did you mean ")[2].strip()
+    assert advice == (f"{meant!r}?" if meant else "")
+
+
+def test_the_first_screen_has_the_everyday_commands_and_all_others_follow():
+    lines = run("--help").output.splitlines()
+    first_words = [line.split()[0] if line.startswith("  ") else "" for line in lines]
+    everyday = {"up", "status", "mirror", "state", "table", "kv", "lock", "failover", "start"}
+
+    assert everyday <= {*first_words[:24]}
+    assert {"hde", "forecast", "quota", "balance"}.isdisjoint(first_words[:24])
+    assert {*main.list_commands(None)} <= {*first_words}
+
+
+@pytest.mark.parametrize("options", [(), ("--config", "eu.yaml")])
+def test_restore_names_the_command_that_loads_an_ordinary_dump(tmp_path, options):
+    dump = tmp_path / "vms.jsonl"
+    dump.write_text('{"entity": "vm", "type": "", "document": {}, "typed_fields": []}\n')
+    refusal = run("state", "restore", str(dump), *options, "--json")
+    assert refusal.exit_code == ERROR
+    assert f"`dwcp produce --input {dump}`" in json.loads(refusal.stdout)["error"]["message"]
+
+    dump.write_text('{"entity": "vm", "type": "", "document": {}, "region": "eu"}\n')
+    assert "Missing option '--config'" in run("state", "restore", str(dump)).output
+
+
 def test_h_is_help_everywhere() -> None:
     assert run("-h").exit_code == 0
     assert "--from" in run("mirror", "add", "-h").output

@@ -6,6 +6,7 @@ from typing import Any, Final
 import click
 from rich.table import Table
 
+from dwcp.cli import terminal
 from dwcp.cli.client import (
     accept_aliases,
     access_options,
@@ -13,7 +14,7 @@ from dwcp.cli.client import (
     region_url_option,
     urls_option,
 )
-from dwcp.cli.literal import styled
+from dwcp.cli.literal import styled, visible_lines
 from dwcp.cli.mirror.cutover import CUTOVER_COMMANDS
 from dwcp.cli.mirror.doctor import doctor
 from dwcp.cli.mirror.drill import drill
@@ -27,10 +28,13 @@ from dwcp.cli.mirror.translate import translate
 from dwcp.cli.mirror.verify import verify
 from dwcp.cli.output import FAILED, check_option, console, emit_json, json_option, report_silent
 from dwcp.cli.sections import write_sections
-from dwcp.client.http import NodeAccess, get_from_all, post_json
+from dwcp.client.http import NodeAccess, get_from_all, get_json, post_json
+from schemas.errors import DwcpError
 from streams.mirror.model.older_rows import read_left_out
 from streams.mirror.model.topic_rows import TopicRow
-from streams.mirror.rules.rule import option_labels
+from streams.mirror.rules.commands import renamed_copies
+from streams.mirror.rules.fields import make_rule
+from streams.mirror.rules.rule import Rule, option_labels
 
 from_option = click.option("--from", "source", required=True, help="Source region.")
 to_option = click.option("--to", "target", required=True, help="Region of the mirror topic.")
@@ -118,21 +122,65 @@ Examples:
 @from_option
 @to_option
 @rule_flags
+@click.option("--yes", is_flag=True, help="Do not wait for Ctrl-C at a terminal.")
 @region_url_option
 @access_options
 @json_option
 def add(
     topic: str, source: str, target: str, url: str | None, access: NodeAccess, **options: Any
 ) -> None:
-    """Start mirroring TOPIC; * and ? are wildcards."""
+    """Start mirroring TOPIC; * and ? are wildcards.
+
+    Adding a rule again replaces all of its options, so repeat those that you want to keep. If a
+    mirror topic would get another name, the command warns at a terminal and waits 5 s for Ctrl-C,
+    unless you give --yes or --json.
+    """
     rule = {"topic": topic, "from": source, "to": target, **requested_options(options)}
-    found = asyncio.run(post_json(region_url(target, url), "/mirror", rule, access))
+    url = region_url(target, url)
+    if not (options["yes"] or options["as_json"]) and terminal.is_at_terminal():
+        _pause_before_renaming(rule, url, access)
+    found = asyncio.run(post_json(url, "/mirror", rule, access))
     if options["as_json"]:
         emit_json(found)
     else:
         copied = f"{found['topic']} of {source} will be copied to {found['target']} in {target}"
         console.print(f"{copied}; `dwcp mirror status` shows how far it is")
         _show_warnings(found)
+
+
+def _pause_before_renaming(fields: dict[str, Any], url: str, access: NodeAccess) -> None:
+    """Warn if a rule would abandon a mirror topic, as one without its earlier --same-name does."""
+    target = fields["to"]
+    try:
+        rule = make_rule(target, {name: fields[name] for name in fields.keys() - {"to"}})
+        mirrored = asyncio.run(get_json(url, "/mirror", access))
+    except DwcpError:  # the add reports a bad rule or a silent node, and needs no right to read
+        return
+    rules = [_naming_of(listed) for listed in mirrored["rules"] if listed["to"] == target]
+    rows = [row for row in mirrored["topics"] if row["to"] == target]
+    if renamed := renamed_copies(rule, rules, rows):
+        copy, successor = min(renamed.items())
+        others = f" The same holds for {len(renamed) - 1:,} more." if len(renamed) > 1 else ""
+        terminal.pause(
+            visible_lines(
+                f"{copy} in {target} will get no more records, and {successor} will get them "
+                f"instead.{others} To keep the name, give --same-name or --as as in "
+                "`dwcp mirror list`."
+            ),
+            "No rule was changed.",
+        )
+
+
+def _naming_of(listed: dict[str, Any]) -> Rule:
+    """Return which topics a listed rule selects, and how it names them; older nodes list less."""
+    return Rule(
+        listed["from"],
+        listed["topic"],
+        regex=listed.get("regex", False),
+        exclude=tuple(listed.get("exclude", ())),
+        rename=listed.get("as", ""),
+        same_name=listed["same_name"],
+    )
 
 
 @mirror.command(

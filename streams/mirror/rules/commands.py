@@ -87,6 +87,24 @@ def check_target_is_free(rule: Rule, rules: Sequence[Rule], rows: Sequence[Topic
             raise InvalidChangeError("as", name, remedy)
 
 
+def renamed_copies(rule: Rule, rules: Sequence[Rule], rows: Sequence[TopicRow]) -> dict[str, str]:
+    """Return the mirror topics that adding a rule would abandon, each with the one that follows.
+
+    Before any topic is copied, the pattern of the rule that is replaced stands for them.
+    """
+    of_source = [other for other in rules if other.source == rule.source]
+    with_rule = [*(other for other in of_source if other.key != rule.key), rule]
+    copies = {row["topic"]: row["target"] for row in rows if row["from"] == rule.source}
+    by_topic = match_rules(with_rule, copies)
+    copies = {topic: copy for topic, copy in copies.items() if by_topic.get(topic) is rule}
+    replaced = next((other for other in of_source if other.key == rule.key), None)
+    if replaced is not None and not copies:
+        pattern = "*" if rule.regex else rule.topic
+        copies = {pattern: target_name(replaced, pattern)}
+    successors = {copy: target_name(rule, topic) for topic, copy in copies.items()}
+    return {copy: successor for copy, successor in successors.items() if copy != successor}
+
+
 def _effects_on_running(rule: Rule, others: Sequence[Rule], rows: Sequence[TopicRow]) -> list[str]:
     """Say what a rule does, or does not do, to topics that are mirrored already."""
     rivals = [other for other in others if other.source == rule.source]

@@ -78,7 +78,7 @@ def _route_of(exchange: Exchange, key: OriginPartition, now_s: float) -> OriginR
         return OriginRoute(origin, "down", reason=Reason(blocked.text, blocked.remedy))
     if route and route.chosen and (path := route.path(now_s)):
         kind = route.chosen.kind.name.lower()
-        reason = _silence(exchange, key, HELD_BACK_S)
+        reason = _silence(exchange, key)
         return OriginRoute(
             origin, "down" if reason else "up", kind, (*path, exchange.region), reason
         )
@@ -91,28 +91,43 @@ def writes_marks(exchange: Exchange, origin: str) -> bool:
 
 
 def silence(exchange: Exchange, key: OriginPartition) -> str:
-    """Say that a working route has brought nothing lately; empty if that is not so."""
-    return str(_silence(exchange, key, SILENT_S) or "")
+    """Tell a waiting reader why an origin's changes do not come; empty if they do."""
+    origin, route = key.origin, exchange.router.routes.get(key)
+    if route is not None and not route.path(time.monotonic()):
+        return f"there is no route from {origin} at present: see `dwcp status`"
+    if reason := _silence(exchange, key):
+        return str(reason)
+    if not _is_silent(exchange, key, SILENT_S):
+        return ""
+    # A link takes longer than this to notice a cut.
+    cause = f"nothing has come from {origin} for over {SILENT_S:g} s, so the network may be cut"
+    remedy = f"see `dwcp status` here and in {origin}"
+    return str(_transfer(exchange, origin) or Reason(cause, remedy))
 
 
-def _silence(exchange: Exchange, key: OriginPartition, limit_s: float) -> Reason | None:
-    """Say that a working route has brought nothing for `limit_s`.
+def _silence(exchange: Exchange, key: OriginPartition) -> Reason | None:
+    """Say that a working route has brought nothing for `HELD_BACK_S`."""
+    if not _is_silent(exchange, key, HELD_BACK_S):
+        return None
+    return _transfer(exchange, key.origin) or Reason(
+        f"its route works, but has brought nothing for over {HELD_BACK_S:g} s; a state transfer or "
+        "an open transaction may hold back its log",
+        f"see `dwcp status` in {key.origin}",
+    )
+
+
+def _is_silent(exchange: Exchange, key: OriginPartition, limit_s: float) -> bool:
+    """Tell whether a route that counts as working has brought nothing for `limit_s`.
 
     The origin's nodes cannot read past an open transaction either, so they report no lag. But their
     marks of time stop, and that shows over any number of hops.
     """
-    now_s, origin, route = time.monotonic(), key.origin, exchange.router.routes.get(key)
+    now_s, route = time.monotonic(), exchange.router.routes.get(key)
     if route is None or route.chosen is None or not route.path(now_s):
-        return None
+        return False
     # A Kafka that is read while its nodes are down gets no marks.
-    is_marking = writes_marks(exchange, origin) and route.chosen.kind is not Kind.KAFKA
-    if not is_marking or route.silent_s(now_s) < limit_s:
-        return None
-    return _transfer(exchange, origin) or Reason(
-        f"its route works, but has brought nothing for over {limit_s:g} s; a state transfer or "
-        "an open transaction may hold back its log",
-        f"see `dwcp status` in {origin}",
-    )
+    is_marking = writes_marks(exchange, key.origin) and route.chosen.kind is not Kind.KAFKA
+    return is_marking and route.silent_s(now_s) >= limit_s
 
 
 def _transfer(exchange: Exchange, origin: str) -> Reason | None:

@@ -30,9 +30,9 @@ class Progress:
         self._obstacle = obstacle
 
     def explain(self, text: str, origin: str | None, partition: int) -> str:
-        """Return the message for a reader who waited in vain: the obstacle, or else `text`."""
+        """Return the message for a reader who waited in vain: `text`, and any obstacle."""
         obstacle = origin and self._obstacle(origin, partition)
-        return f"changes from {origin} are held back: {obstacle}" if obstacle else text
+        return f"{text}. Cause: {obstacle}" if obstacle else text
 
     async def until(self, is_so: Callable[[], bool], timeout_s: float | None) -> bool:
         """Wait until something is so; returns whether it is. With a timeout, it is urgent."""

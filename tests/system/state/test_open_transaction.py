@@ -57,7 +57,7 @@ async def test_both_regions_say_what_holds_a_partition_back(east, west):
             west.url, "/status", lambda status: "open transaction may" in cause(status, "links")
         )
         for region in (east, west):
-            with pytest.raises(NodeError, match=r"from east are held back: .*an open transaction"):
+            with pytest.raises(NodeError, match=r"from east .* Cause: .*an open transaction"):
                 await get_json(
                     region.url, f"/state/{ENTITY}?token={written['token']}&on_stale=fail"
                 )
