@@ -42,10 +42,14 @@ REQUEST_BYTES_MAX: Final = 100 << 20  # a broker's default; each topic has its o
 
 
 class App(faust.App):  # type: ignore[misc] # faust is untyped
-    """`faust.App` for the Kafka of one region. It reads committed records only.
+    """A `faust.App` for the Kafka of one region. It reads committed records only.
 
-    Attributes:
-        unfinished: By running actor, the messages at which it left its loop; see `agents`.
+    Args:
+        *args: As for `faust.App`: the app's id, which also names its consumer group.
+        **settings: Faust's settings, such as `broker` and `broker_credentials`.
+
+    Example:
+        app = App("shop", broker="kafka://127.0.0.1:19092")
     """
 
     def __init__(self, *args: Any, **settings: Any) -> None:
@@ -60,6 +64,7 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
         super().__init__(*args, **defaults | settings)
         exact_json.install()
         self.sensors = Sensors(self)
+        # By running actor, the messages at which it left its loop; see `agents`.
         self.unfinished: dict[Any, list[Any]] = {}
         self.on_rebalance_complete.connect(self._widen_changelogs)
         self._widened: set[str] = set()
@@ -69,15 +74,25 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
         self._has_broker = "broker" in settings
 
     def merged_topic(self) -> Any:
-        """Return the topic of merged state: entity ids as keys, a `MergedEntity` as every value."""
+        """Return the Faust topic of merged state, for `app.agent`. It needs `state.merged_topic`.
+
+        Each record key is an entity's id. Each value is a `MergedEntity`, also after a delete.
+        """
         return self.topic(MERGED, schema=MergedSchema())
 
     def entity_table(
         self, name: str, *, partitions: int | None = None, value_type: Any = MergedEntity
     ) -> Any:
-        """Return a table by entity id, with as many partitions as `dwcp.merged`.
+        """Make a Faust table whose keys are entity ids. Your agent fills it.
 
-        Give `partitions` only for a table that is filled from another topic.
+        Args:
+            name: Of the Faust table.
+            partitions: By default as many as `dwcp.merged` has. Give it only if you fill the Faust
+                table from another topic.
+            value_type: The model of its values.
+
+        Returns:
+            The Faust table.
         """
         table = EntityTable(
             self,
@@ -96,6 +111,9 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
             name: Of the log.
             origin: The region that writes it, if that is another.
             origins: Instead, for a log with failover: all regions that may ever write it.
+
+        Raises:
+            ConfigError: Both are given, or one names no region.
         """
         if origins and (origin or isinstance(origins, str)):
             raise ConfigError("origins", origins, "give a list of regions, and no `origin`")
@@ -106,10 +124,17 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
     async def accepted(
         self, stream: Any, *, buffer_bytes_max: int = BUFFER_BYTES_MAX
     ) -> AsyncIterator[Accepted]:
-        """Yield what each record of one service log does to it, leaving out the refused ones.
+        """Follow one service log in an agent.
 
-        The rules need the whole log, so the records before the group's offset are read first.
-        An error of `LogReader` ends the worker, because Faust would skip the record.
+        The rules need the whole log, so the records before the group's offset are read first. A log
+        that cannot be read ends the worker, because Faust would skip the record.
+
+        Args:
+            stream: The agent's stream of a `service_log_topic`.
+            buffer_bytes_max: How many bytes of entries may wait until their history is whole.
+
+        Yields:
+            What each record does to the log. Refused records are left out.
         """
         topics = set(getattr(stream.channel, "topics", ()))
         follower = LogFollower(self.consumer, self._kafka(), topics, buffer_bytes_max)
@@ -122,7 +147,7 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
                 raise
 
     async def snapshot_chunks(self, snapshot: StoredSnapshot) -> AsyncIterator[bytes]:
-        """Yield the bytes of `Accepted.snapshot`; end the worker unless they are whole."""
+        """Yield the bytes of the `snapshot` of an `Accepted`; end the worker unless all arrive."""
         try:
             async for chunk in snapshot_chunks(self._kafka(), snapshot):
                 yield chunk
@@ -131,21 +156,39 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
             raise
 
     async def write(self, change: Change) -> None:
-        """Store a change. An event that Faust delivers again writes it again: see `exactly_once`.
+        """Store a `change`, and return once Kafka has it.
+
+        An event that Faust delivers again writes it again: see `exactly_once`. The errors are those
+        of `schemas.errors`. A change that does not fit its entity raises none, but becomes a dead
+        letter.
 
         Raises:
-            InvalidChangeError: Names the field, its value and the remedy.
-            LogError: It may or may not be stored.
+            InvalidChangeError: The change is malformed. The message names the field and the remedy.
+            LogError: Kafka has failed. The change may or may not be stored.
         """
         append = await self._place(change)
         await self._kafka().append(append.topic, append.partition, append.records)
 
     def exactly_once(self, source: Any) -> Callable[[Derive], Any]:
-        """Make an agent of a function that returns or yields the changes for one event's value.
+        """Make an agent that stores each event's changes once, through kills and rebalances.
 
-        The changes of each event are stored once, through kills and rebalances. The function may
-        be called again for an event. No other agent of this app may read the topic. A test may
-        call the agent like the function, or use its `test_context()`.
+        The function that you decorate takes an event's value, and returns or yields each `Change`.
+        It may be called again for an event. If it raises, the worker exits. A test may call the
+        agent like the function, or use its `test_context()`.
+
+        Args:
+            source: A topic from `app.topic`, given by name. No other agent of this app may read it.
+
+        Returns:
+            The decorator.
+
+        Raises:
+            ConfigError: The topic is a pattern, or another function has it.
+
+        Example:
+            @app.exactly_once(app.topic("shop-orders"))
+            def count_sales(order):
+                yield Change(order["product"], add={"/sold": order["quantity"]})
         """
         if not source.topics or self._once_topics.intersection(source.topics):
             remedy = "give topics by name, and each to one function"

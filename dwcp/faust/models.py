@@ -31,11 +31,12 @@ _NULL_DELETE: Final = "an earlier release has forwarded it without its entity's 
 
 
 class MergedEntity(faust.Record, serializer="json"):  # type: ignore[misc,call-arg] # faust is untyped
-    """An entity as this region has merged it. Tables and your own topics store it as JSON.
+    """An entity as this region has merged it. Faust tables and your topics store it as JSON.
 
     Attributes:
-        entity_type: Empty after a delete.
-        document: None after a delete.
+        entity_id: Its id.
+        entity_type: Its type; empty after a delete.
+        document: A dictionary; None after a delete or an expiry.
         version: Rises with each change, deletes too; not comparable between regions.
         absence: Why `merged_topic` gives no document: "deleted", "expired", or "unheard" while a
             silent region may have renewed it. It is no field, so it is not stored or forwarded.
@@ -49,9 +50,22 @@ class MergedEntity(faust.Record, serializer="json"):  # type: ignore[misc,call-a
 
 
 class Change(faust.Record, serializer=CODEC, include_metadata=False):  # type: ignore[misc,call-arg] # faust is untyped
-    """A change of one entity, with the fields of `POST /state`; `delete` is its null document.
+    """A change of one entity. Its arguments are these fields, in this order.
 
-    Values may also be what an Avro reader returns; see `avro_values`.
+    Give either `document`, or `delete=True`, or any of `patch`, `remove`, `add` and `insert`.
+    Values may also be what an Avro reader returns. In a document, a `Decimal`, a time or a UUID
+    becomes text, and bytes become Base64.
+
+    Attributes:
+        entity: The entity's id. An integer or a UUID becomes text.
+        type: The entity's type. An empty one keeps it.
+        document: A dictionary that replaces the document.
+        patch: The values to set, by JSON Pointer.
+        remove: A list of the JSON Pointers of fields to remove.
+        add: The numbers to add to counters, by JSON Pointer.
+        insert: Lists of members to insert into sets, by JSON Pointer.
+        delete: Whether to delete the entity.
+        ttl_s: A lifetime in seconds, which every later write renews. Needs merge rules 2.
 
     Example:
         Change("vm-17", patch={"/power": "on"}, add={"/starts": 1})

@@ -30,9 +30,13 @@ class _RegionFields(NamedTuple):
 
 
 class Region(_RegionFields):
-    """A running region: its Kafka's bootstrap servers, and its first node's URL and settings.
+    """A running region.
 
     Attributes:
+        name: Such as `east`.
+        bootstrap: Its Kafka's `host:port`, for Kafka clients.
+        url: Its first node's web address, for `Client`.
+        config: That node's configuration file.
         registry: Its Schema Registry's URL, if it has one. This is no fifth field, because tests
             may unpack the four.
     """
@@ -41,12 +45,16 @@ class Region(_RegionFields):
 
 
 class Regions(Mapping[str, Region]):
-    """A Kafka and real nodes for each region, linked over TLS; a context manager.
+    """Each `Region` by name, with a Kafka and real nodes, linked over TLS.
+
+    The fixture `dwcp_regions` gives one that runs. Elsewhere, `with` starts and stops it. Its
+    methods block, also in an asynchronous test.
 
     Args:
         folder: For data and logs.
         names: Of the regions.
-        config: Settings of every node, by section.
+        config: Settings of every node, by section, such as `{"state": {"merge_rules": 2}}`.
+            `state.merged_topic` is on unless you turn it off.
         backend: `containers`, `embedded` or `auto`; default: DWCP_TEST_BACKEND, else `auto`.
         delay_ms: One-way delay of each link.
         node_count: Nodes in each region.
@@ -134,11 +142,23 @@ class Regions(Mapping[str, Region]):
         return len(self._regions)
 
     def cut(self, region: str | None = None, other: str | None = None) -> None:
-        """Silence all links, those of a region, or those between two. Clients reach all nodes."""
+        """Silence all links, or those of `region`, or those between it and `other`.
+
+        Clients still reach all nodes.
+
+        Raises:
+            KeyError: There is no such region.
+        """
         self._run(self._switch(region, other, is_cut=True))
 
     def heal(self, region: str | None = None, other: str | None = None) -> None:
-        """Undo `cut`, and wait until the nodes report these links as up."""
+        """Undo the `cut` of the same `region` and `other`, and wait until these links are up.
+
+        Changes may still be on their way then, so read with a consistency token.
+
+        Raises:
+            TimeoutError: A link is not up after two minutes.
+        """
         self._run(self._switch(region, other, is_cut=False))
         self._run(self._wait_for_links())
 

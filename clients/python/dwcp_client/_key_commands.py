@@ -18,7 +18,13 @@ _TWO_ATTEMPTS_S: Final = 10.0  # with a shorter lease, a slow node would pass fo
 
 
 class KeyValue(NamedTuple):
-    """A key's content; `version` is 0 if the key is absent, or if its key-space is global."""
+    """A key's content.
+
+    Attributes:
+        value: Its JSON value; None if the key is absent.
+        version: Rises with each write, with gaps. It is 0 if the key is absent, or if its key-space
+            is global.
+    """
 
     value: Any
     version: int

@@ -37,8 +37,10 @@ class Lock:
     """A held lock.
 
     Attributes:
-        fence: Greater than that of every earlier holder. A paused holder may not know that it has
-            lost the lock, so the guarded resource should refuse lower ones.
+        key: The key that it is stored in.
+        fence: The fencing token, which is greater than that of every earlier holder. A paused
+            holder may not know that it has lost the lock, so let the guarded resource refuse lower
+            ones.
         lost: Set if the lease cannot be renewed, while a third of it is left to stop in.
     """
 

@@ -43,7 +43,7 @@ class Logs:
             leader_term: The writer's term, if later than that of the last entry.
             previous_term: The term that the entry before the first must have.
             previous_index: That entry's index, or 0. It allows gaps, and needs failover.
-            failover: Allow snapshots, trims and takeovers from now on.
+            failover: Allow snapshots, trims and promotions from now on.
             epoch: The one that the log must be in; it keeps out a leader from before a failback.
 
         Returns:
@@ -79,12 +79,15 @@ class Logs:
     ) -> AsyncIterator[LogEntry]:
         """Yield the entries that the node's region holds of a log, from an index to the end.
 
-        Index 0 means the first entry held, which may follow a snapshot. `origin` and `epoch` choose
-        an earlier history, such as one with stranded entries.
+        Args:
+            log: Its name.
+            from_index: Where to begin. 0 means the first entry held, which may follow a snapshot.
+            origin: With `epoch`, chooses an earlier history, such as one with stranded entries.
+            epoch: Of that history.
 
         Raises:
             DwcpError: `NotFound`; `EntriesGone`: load the snapshot, and read on after it;
-                `Overwritten`: a later term or a takeover replaced entries already yielded;
+                `Overwritten`: a later term or a promotion replaced entries already yielded;
                 `EntriesMissing`: the log begins later; `UnknownSchema`: a record that the node
                 cannot read follows the entries yielded.
         """
@@ -105,7 +108,16 @@ class Logs:
     async def follow_log(
         self, log: str, from_index: int = 0, *, origin: str = ""
     ) -> AsyncIterator[LogEntry]:
-        """Like `read_log`, but wait for more entries. Without `origin` it follows takeovers."""
+        """Yield a log's entries as `read_log` does, and then wait for more.
+
+        Args:
+            log: Its name.
+            from_index: As in `read_log`.
+            origin: Read only what this region writes. By default the call follows promotions.
+
+        Raises:
+            DwcpError: As `read_log`.
+        """
         cursor = _Cursor(from_index, origin)
         while True:
             params = cursor.params | {"wait_s": _FOLLOW_S}
@@ -116,7 +128,19 @@ class Logs:
     async def describe_log(
         self, log: str, *, origin: str = "", epoch: int | None = None
     ) -> dict[str, Any]:
-        """Return a log's `origin`, `epoch`, `last_index`, `snapshot` and `stranded` tail."""
+        """Describe a log as the node's region holds it.
+
+        Args:
+            log: Its name.
+            origin: As in `read_log`.
+            epoch: As in `read_log`.
+
+        Returns:
+            Its `origin`, `epoch`, `last_index`, `snapshot` and `stranded` tail.
+
+        Raises:
+            DwcpError: `NotFound`: there is no such log.
+        """
         params = {"origin": origin, "epoch": epoch, "limit": 0}
         page = await self._nodes.ask(Request(_path(log), params=params))
         return {name: value for name, value in page.items() if name != "entries"}
@@ -184,10 +208,17 @@ class Logs:
         origin: str = "",
         epoch: int | None = None,
     ) -> LogSnapshot:
-        """Stream a log's newest snapshot into a file, and verify it. After an error, discard that.
+        """Stream a log's newest snapshot into a file, and verify it.
 
-        `index` chooses the earlier snapshot that `describe_log` lists as `covered`; `origin` and
-        `epoch` are as in `read_log`.
+        Args:
+            log: Its name.
+            file: Open for writing bytes. Discard it after an error.
+            index: Chooses the earlier snapshot that `describe_log` lists as `covered`.
+            origin: As in `read_log`.
+            epoch: As in `read_log`.
+
+        Returns:
+            Which snapshot was written.
 
         Raises:
             DwcpError: `NotFound`: there is none; `BadAnswer`: it does not match its SHA-256.

@@ -36,18 +36,24 @@ class Reads:
         versions: int = 0,
         with_absence: bool = False,
     ) -> Entity | None:
-        """Return an entity, or None if there is none.
+        """Read an entity from the region's own copy, which may be behind.
 
         Args:
             entity: Its id.
-            token: Of a write or read whose state the answer has to include, in whatever region.
-            max_staleness_s: How old the answer may be.
-            on_stale: What to do if it is older: serve it, wait, ask another region, or fail.
+            token: The consistency token of a write or read, in any region. The answer includes all
+                that it covers.
+            max_staleness_s: How old the answer may be, in seconds.
+            on_stale: What the node does if it cannot meet these two: wait up to 5 s, fail at once,
+                forward the read to another region, or serve what it has.
             versions: How many of the last writes to return as well, at most 5.
             with_absence: Return a deleted or expired entity too, with `absence` and no document.
 
+        Returns:
+            The entity, or None if it was never written, is deleted or has expired. A missing entity
+            raises nothing.
+
         Raises:
-            DwcpError: The node cannot answer, or not as asked.
+            DwcpError: `NotYet`: `token` or `max_staleness_s` is not met, as during a cut.
         """
         query = {"token": token, "max_staleness_s": max_staleness_s, "on_stale": on_stale}
         query["versions"] = versions or None
@@ -75,7 +81,7 @@ class Reads:
         )
 
     async def entities(self, prefix: str = "") -> AsyncIterator[Entity]:
-        """Yield all entities whose id begins with a prefix."""
+        """Yield all entities whose id begins with `prefix`, in one request and in any order."""
         request = Request("/state", params={"prefix": prefix})
         async with contextlib.aclosing(self._nodes.lines(request)) as lines:
             async for line in lines:
@@ -93,19 +99,26 @@ class Reads:
         max_staleness_s: float | None = None,
         on_stale: OnStale = "wait",
     ) -> AsyncIterator[Entity]:
-        """Yield the matching entities in the order of their ids.
+        """Yield the entities that match all filters, in the order of their ids.
 
-        A page is fetched when the loop needs it, so the result is not a snapshot.
+        A page is fetched when the loop needs it, so the result is not a snapshot. The entities have
+        no `token` and no `etag`: `get` gives those.
 
         Args:
-            prefix: Of their ids.
-            type: Their type.
+            prefix: What their ids begin with.
+            type: Their type; None: any.
             where: The values that fields must equal, by JSON Pointer: `{"/host": "h3"}`.
             after: Begin after this id.
-            page_size: Entities per request.
+            page_size: Entities per request. It does not limit the result.
             token: As in `get`.
             max_staleness_s: As in `get`.
             on_stale: As in `get`.
+
+        Raises:
+            DwcpError: As `get`. `InvalidChange`: a filter is malformed.
+
+        Example:
+            vms = [vm async for vm in dwcp.query(type="vm", where={"/host": "h3"})]
         """
         params = filter_params(prefix, type, where) | {"limit": page_size, "token": token}
         params |= {"max_staleness_s": max_staleness_s, "on_stale": on_stale}
@@ -127,20 +140,28 @@ class Reads:
         start: str | None = None,
         on_progress: Callable[[Progress], object] | None = None,
     ) -> AsyncIterator[Entity]:
-        """Yield entities as they change, until the caller stops.
+        """Yield entities as they change, until the caller stops. A deleted one has no document.
+
+        A watch that breaks raises an error. Watch again from the last `position`, at any node of
+        the region, or let `follow` do that for you.
 
         Args:
-            prefix: Of their ids.
+            prefix: As in `query`.
             type: As in `query`.
             where: As in `query`. An entity that stops matching comes without a document, and so
                 may one that never matched.
             start: `"start"` for all entities first, `"now"`, or the `position` of an earlier watch
-                of this filter. Entities then have a `version` and a `position`.
+                of this filter. Entities then have a `version` and a `position`. It needs
+                `state.merged_topic`. With None, the watch begins now and cannot be resumed.
             on_progress: With `start`, called at once and about every 15 s. Keep its position too:
                 that of the last entity expires if no other follows for long.
 
         Raises:
             DwcpError: `PositionExpired`: discard what you hold, and watch from `"start"`.
+
+        Example:
+            async for vm in dwcp.watch("vm-", start="start"):
+                print(vm.entity, vm.document, vm.position)
         """
         request = Request("/watch", params=filter_params(prefix, type, where))
         async with contextlib.aclosing(self._watch(request, start)) as events:
@@ -158,17 +179,28 @@ class Reads:
         where: Mapping[str, Any] | None = None,
         keep_unheard: bool = False,
     ) -> AsyncIterator[LiveTable]:
-        """Keep a table of the entities that match as in `query`, by id.
+        """Keep the result of a query up to date. It needs `state.merged_topic`.
 
-        It is yielded when it has caught up with the region, and after each later change. It is
-        always the same mapping. A broken watch is resumed, at another node if there is one.
-        Nothing is yielded meanwhile, so ask the table's `is_current` before you act on it.
+        A broken watch is resumed, at another node if there is one. Nothing is yielded meanwhile, so
+        ask the result's `is_current` before you act on it.
 
-        With `keep_unheard`, an entity that a silent region may have renewed stays in the table,
-        with its last document and the `absence` "unheard".
+        Args:
+            prefix: As in `query`.
+            type: As in `query`.
+            where: As in `query`.
+            keep_unheard: Keep an entity that a silent region may have renewed. It has its last
+                document, and the `absence` "unheard".
+
+        Yields:
+            The whole result, once it has caught up with the region and after each later change. It
+            is always the same mapping.
 
         Raises:
             DwcpError: The query is refused, or no node has served it for `retry_s`.
+
+        Example:
+            async for hosts in dwcp.follow(type="host"):
+                print(sorted(hosts), hosts.is_current)
         """
         params, table = filter_params(prefix, type, where), Table(keep_unheard=keep_unheard)
         request = Request("/watch", params=params, has_confirmations=True)

@@ -83,7 +83,7 @@ class Table:
 
 
 class LiveTable(Mapping[str, Entity]):
-    """The entities of a live query by id. It can be read like a `dict`."""
+    """The result of `Client.follow`: each `Entity` by id. It can be read like a `dict`."""
 
     def __init__(self, table: Table) -> None:
         self._table = table

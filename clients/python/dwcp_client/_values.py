@@ -12,12 +12,17 @@ Wait = Literal["none", "one", "majority", "all"]
 class DwcpError(Exception):
     """A node refused a request or could not be reached.
 
+    Decide by `reason`, because messages can change. Most reasons are a node's. The client adds
+    `Unreachable` if no node answered, `BadAnswer` if a proxy has changed the answer, and
+    `InvalidToken` if no HTTP header can carry the bearer token.
+
     Attributes:
-        reason: What kind of error, in one word.
+        reason: What kind of error, in one word, such as `PreconditionFailed`.
         status: HTTP status; 0 if no answer came. A write with 409 does not fit its entity, and
             repeating it does not help.
         details: The whole answer, such as `last_index` of a log that refused entries.
-        is_outcome_unknown: The write may have been applied nevertheless.
+        is_outcome_unknown: The write may have been applied nevertheless. Repeating it could apply
+            it twice, unless you gave your own `idempotency_key`.
     """
 
     def __init__(self, reason: str, message: str, status: int = 0) -> None:
@@ -29,7 +34,13 @@ class DwcpError(Exception):
 
 
 class LogEntry(NamedTuple):
-    """An entry of a service's consensus log."""
+    """An entry of a service log.
+
+    Attributes:
+        term: The Raft term of its leader.
+        index: Its place in the log.
+        data: The service's own bytes.
+    """
 
     term: int
     index: int  # type: ignore[assignment] # Raft's word; hides tuple.index
@@ -37,7 +48,15 @@ class LogEntry(NamedTuple):
 
 
 class LogSnapshot(NamedTuple):
-    """A service's state up to the entry with this index and term, and its log's present epoch."""
+    """Describes a service's state up to an entry of its log.
+
+    Attributes:
+        index: Of that entry.
+        term: Of that entry.
+        size_bytes: Of the snapshot.
+        sha256: Of the snapshot, in hex.
+        epoch: The log's present one.
+    """
 
     index: int  # type: ignore[assignment] # as in LogEntry
     term: int
@@ -53,16 +72,16 @@ class Entity:
     Attributes:
         entity: Its id.
         document: Its document; None if it was deleted, has expired, or has left a watch's filter.
-        type: Its type.
-        staleness_s: How old the answer may be at most; None where that was not asked for.
-        token: Of the answer, for writes that replace what it shows and for reads elsewhere.
+        type: Its type; empty if it has none.
+        staleness_s: How old the answer may be at most, if that is known; only from `get`.
+        token: The answer's consistency token, for later reads and writes; only from `get`.
         versions: The last writes, the newest first: region, writer, time_ms, operation, and the
             document or fields; only as many as `get` was asked for.
         version: As in the topic `dwcp.merged`; only from a watch with `start`.
         position: Where such a watch continues after this entity.
         etag: For a write's `if_match`; only from `get`.
         ttl_s: Its lifetime, if it has one; not from a watch.
-        expires_at_ms: The Unix time at which that ends; only from `get`.
+        expires_at_ms: When that ends, in Unix milliseconds; only from `get`.
         absence: Why there is no document: `deleted`, `expired`, `unmatched` by a watch's filter, or
             `unheard` while a silent region may have renewed it. Empty from an older node.
         content_etag: Like `etag`, but heartbeats leave it unchanged, except at an older node.
@@ -106,6 +125,9 @@ class Health(_HealthFields):
     """What one node reports of itself and its links.
 
     Attributes:
+        region: The node's region.
+        node: Its name.
+        is_ready: Whether it serves requests.
         modules: Each has a `health` of ok, off, degraded or failed, and a `cause`.
         problems: Each has a `module`, `kind`, `severity`, `cause` and `remedy`. An older node
             lists none. They are not part of the tuple, which programs may unpack.

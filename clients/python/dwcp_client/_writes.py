@@ -11,20 +11,22 @@ from ._values import Document, invalid
 
 
 class WriteOptions(TypedDict, total=False):
-    """What every write takes.
+    """The keyword arguments that the writes of one entity take.
 
-    A condition that does not hold raises `PreconditionFailed`. It guards against the other HTTP
-    writers of the same region, not against other regions or Kafka producers.
+    A condition that does not hold raises `DwcpError` with the reason `PreconditionFailed`. It
+    guards only against the HTTP writers of the same region.
 
     Attributes:
-        ttl_s: Gives the entity a lifetime, which every later write renews; `math.inf` removes it.
-            Needs merge rules 2.
-        if_absent: Only if the entity does not exist, was deleted, or has expired.
-        if_match: Only if the entity still has this `etag`, or `content_etag`.
-        idempotency_key: Replaces the automatic key. With it you may repeat the call yourself, in
+        ttl_s: Gives the entity a lifetime in seconds, which every later write renews; `math.inf`
+            removes it. Needs merge rules 2.
+        if_absent: Write only if the entity does not exist, was deleted, or has expired.
+        if_match: Write only if the entity still has this `etag` or `content_etag`; with `"*"`, if
+            it exists.
+        idempotency_key: Replaces the automatic one. With it you may repeat the call yourself, in
             the same region and within ten minutes.
-        event_time: When the event happened that a put, patch or delete reports, with its time
-            zone; a text is in RFC 3339. The later event wins, whatever the order of sending.
+        event_time: When the event happened, with its time zone; a text is in RFC 3339. The later
+            event wins, whatever the order of sending. It orders only puts, deletes, and the
+            `fields` and `remove` of a patch.
     """
 
     ttl_s: float | None
@@ -60,10 +62,28 @@ class Writes(abc.ABC):
         token: str | None = None,
         **options: Unpack[WriteOptions],
     ) -> str:
-        """Write a whole document and return a token for `get`.
+        """Create an entity, or replace its document.
 
-        All writes take the token of what was read or written before, in whatever region: they win
-        over it, and the token that they return covers it. That may be an `UnreviewedToken`.
+        Counters, sets and concurrent fields stay if the document does not mention them. Every
+        write returns once the region's Kafka has stored it. Only a read with its token is sure to
+        show it.
+
+        Args:
+            entity: Its id, of 1 to 1,024 bytes.
+            document: A dictionary of JSON values.
+            type: Such as `"vm"`, for queries. An empty one keeps the entity's type.
+            token: The consistency token of an earlier read or write, in any region. This write
+                then wins over what that has seen.
+            **options: A lifetime, a condition and others: see `WriteOptions`.
+
+        Returns:
+            A consistency token for `get` and `query`, which also covers `token`. It is an
+            `UnreviewedToken` if the node could not check the change.
+
+        Raises:
+            DwcpError: `InvalidChange`: the message names the argument and the remedy.
+                `PreconditionFailed`: a condition does not hold. `RecordTooLarge`.
+            TypeError: A value has no JSON form, such as bytes or a `datetime`.
         """
         return await self._write(
             {"entity": entity, "type": type, "document": document}, token, options
@@ -72,7 +92,19 @@ class Writes(abc.ABC):
     async def delete(
         self, entity: str, *, token: str | None = None, **options: Unpack[WriteOptions]
     ) -> str:
-        """Delete an entity."""
+        """Delete an entity. It is no error if there is none.
+
+        Args:
+            entity: Its id.
+            token: As in `put`.
+            **options: As in `put`.
+
+        Returns:
+            A consistency token, as `put` does.
+
+        Raises:
+            DwcpError: As `put`.
+        """
         return await self._write({"entity": entity, "document": None}, token, options)
 
     async def patch(  # noqa: PLR0913 - the fields of a change
@@ -109,8 +141,8 @@ class Writes(abc.ABC):
             A consistency token, as `put` does.
 
         Raises:
-            DwcpError: As `put`. `EntityDeleted`: put the entity first. `Conflict`: the change does
-                not fit the document, as when it adds to a text.
+            DwcpError: As `put`. `Conflict`: the change does not fit the document, as when it adds
+                to a text. `EntityDeleted`, under merge rules 2: put the entity first.
 
         Example:
             await dwcp.patch("vm-17", {"/power": "on"}, add={"/starts": 1})
@@ -136,7 +168,23 @@ class Writes(abc.ABC):
         token: str | None = None,
         **options: Unpack[WriteOptions],
     ) -> str:
-        """Add to counters. What several regions add at the same time is all counted."""
+        """Add to counters. What several regions add at the same time is all counted.
+
+        A missing field or entity counts as 0. A counter may fall below 0.
+
+        Args:
+            entity: Its id.
+            amounts: Numbers by JSON Pointer, such as `{"/sold": 2, "/left": -2}`.
+            token: As in `put`.
+            **options: As in `put`.
+
+        Returns:
+            A consistency token, as `put` does.
+
+        Raises:
+            DwcpError: As `patch`. Under merge rules 1, `Conflict` if a put or patch has set the
+                field to a number other than 0.
+        """
         return await self._write({"entity": entity, "add": dict(amounts)}, token, options)
 
     async def insert(
@@ -147,7 +195,23 @@ class Writes(abc.ABC):
         token: str | None = None,
         **options: Unpack[WriteOptions],
     ) -> str:
-        """Insert members into sets. An insert wins over a discard at the same time."""
+        """Insert members into sets. An insert wins over a discard at the same time.
+
+        A set reads as a list, in the order of its members' JSON texts.
+
+        Args:
+            entity: Its id.
+            members: Lists of JSON values by JSON Pointer, such as `{"/tags": ["ssd"]}`.
+            token: As in `put`.
+            **options: As in `put`.
+
+        Returns:
+            A consistency token, as `put` does.
+
+        Raises:
+            DwcpError: As `patch`.
+            TypeError: A text stands in place of a list.
+        """
         return await self._write(
             {"entity": entity, "insert": member_lists(members)}, token, options
         )
@@ -160,7 +224,21 @@ class Writes(abc.ABC):
         token: str | None = None,
         **options: Unpack[WriteOptions],
     ) -> str:
-        """Discard members of sets; with the token of a read, only what that read has shown."""
+        """Remove members from sets. It is no error if one is missing.
+
+        Args:
+            entity: Its id.
+            members: As in `insert`.
+            token: With that of a read, only what the read has shown is removed.
+            **options: As in `put`.
+
+        Returns:
+            A consistency token, as `put` does.
+
+        Raises:
+            DwcpError: As `patch`.
+            TypeError: As `insert`.
+        """
         return await self._write(
             {"entity": entity, "discard": member_lists(members)}, token, options
         )
@@ -173,14 +251,36 @@ class Writes(abc.ABC):
         token: str | None = None,
         **options: Unpack[WriteOptions],
     ) -> str:
-        """Set fields that keep every value written at the same time, as a list.
+        """Set fields that keep every value written at the same time. Each reads as a list.
 
-        With the token of a read, only values which that read has shown are replaced.
+        Args:
+            entity: Its id.
+            fields: Values by JSON Pointer, such as `{"/host": "h3"}`.
+            token: With that of a read, only values that the read has shown are replaced.
+            **options: As in `put`.
+
+        Returns:
+            A consistency token, as `put` does.
+
+        Raises:
+            DwcpError: As `patch`.
         """
         return await self._write({"entity": entity, "concurrent": dict(fields)}, token, options)
 
     async def renew(self, entity: str, ttl_s: float, *, token: str | None = None) -> str:
-        """Give an entity a new lifetime and change nothing else. An expired one returns."""
+        """Give an entity a new lifetime, and change nothing else. An expired one comes back.
+
+        Args:
+            entity: Its id.
+            ttl_s: The lifetime in seconds, from now. Needs merge rules 2.
+            token: As in `put`.
+
+        Returns:
+            A consistency token, as `put` does.
+
+        Raises:
+            DwcpError: `Conflict` or `EntityDeleted`: there is no such entity, so put it.
+        """
         return await self._write({"entity": entity}, token, {"ttl_s": ttl_s})
 
     async def write(

@@ -45,23 +45,31 @@ __all__ = [
 class Client(Reads, Writes, Logs):
     """Calls the nodes of one region. Any of them answers for the whole region.
 
+    Use it in `async with`, or its calls raise `RuntimeError`. One client serves all tasks of a
+    program. It leaves a node that falls silent, and retries a write under an idempotency key, so
+    that an `add` counts once. Every call can raise `DwcpError`, with the reason `Unreachable` if no
+    node answers.
+
     Args:
         url: A node's web address, or several, as a list or with commas between them. All must be
             of one region: another region has other locks, and would apply a retry again.
-        token: Bearer token for reads and writes, if the node wants one.
+        token: Bearer token for reads and writes, if the node wants one. The `token` of a read or
+            write is something else, a consistency token.
         read_token: Instead of `token` for reads.
         write_token: Instead of `token` for writes.
-        context: How to check the node's certificate; None: the system's authorities.
+        context: How to check the node's certificate, such as
+            `ssl.create_default_context(cafile="certs/ca.pem")`; None: the system's authorities.
         timeout_s: How long a request may take, including its repeat on a new connection.
         retry_s: How long a call is retried where that is safe: twice `timeout_s` by default, and
             at most 300. With 0 nothing is retried, and writes get no automatic idempotency key.
 
     Attributes:
-        keys: The region's linearizable keys, locks and leaders.
+        keys: The region's linearizable keys, locks and leaders: see `Keys`.
 
     Example:
         async with Client("http://127.0.0.1:6066") as dwcp:
-            await dwcp.put("vm-17", {"power": "on"}, type="vm")
+            written = await dwcp.put("vm-17", {"power": "on"}, type="vm")
+            vm = await dwcp.get("vm-17", token=written)
     """
 
     def __init__(  # noqa: PLR0913 - independent settings
@@ -153,15 +161,18 @@ class Client(Reads, Writes, Logs):
                 raise outcome
 
     async def peers(self) -> dict[str, dict[str, Any]]:
-        """Return what the node's region knows of each other region."""
+        """Return each other region by name, with its `links`, as `GET /federation` lists it."""
         return {one["region"]: one for one in (await self._ask("/federation"))["peers"]}
 
     async def join(
         self, region: str, addresses: Sequence[str], *, is_tentative: bool = False
     ) -> None:
-        """Link the node's region with another one, whose nodes listen at `host:port`.
+        """Link the node's region with another one.
 
-        With `is_tentative`, a new region counts for no read or log until it first answers.
+        Args:
+            region: The other's name.
+            addresses: Where its nodes take links, each as `host:port`.
+            is_tentative: A new region counts for no read or log until it first answers.
         """
         body: dict[str, Any] = {"region": region, "addresses": list(addresses)}
         if is_tentative:  # earlier releases refuse the field
@@ -169,17 +180,25 @@ class Client(Reads, Writes, Logs):
         await self._ask("/federation/join", body)
 
     async def leave(self, region: str) -> None:
-        """End the links with another region; it may join again."""
+        """End the links with `region`. It may join again."""
         await self._ask("/federation/leave", {"region": region})
 
     async def evict(self, region: str) -> None:
-        """End the links with a region that is gone for good; it never joins again."""
+        """End the links with a `region` that is gone for good. It can never join again."""
         await self._ask("/federation/evict", {"region": region})
 
     async def sync(
         self, entity: str, regions: Sequence[str] = (), *, wait_s: float = 10.0
     ) -> list[str]:
-        """Wait until other regions have the newest write of an entity; return which.
+        """Wait until other regions have this region's newest write of an entity.
+
+        Args:
+            entity: Its id.
+            regions: Which to wait for; by default all.
+            wait_s: For how long at most.
+
+        Returns:
+            The names of those regions.
 
         Raises:
             DwcpError: `NotYet` names those that lack it after `wait_s`.
@@ -196,7 +215,15 @@ class Client(Reads, Writes, Logs):
         return name
 
     async def propagate_baseline(self, baseline_id: str, data: bytes) -> str:
-        """Ship typical bytes that new link sessions compress against; return their name."""
+        """Ship typical bytes that new link sessions compress against.
+
+        Args:
+            baseline_id: Your name for them.
+            data: The bytes.
+
+        Returns:
+            The name under which the nodes keep the baseline.
+        """
         body = {"id": baseline_id, "data_base64": base64.b64encode(data).decode()}
         name: str = (await self._ask("/baselines", body))["baseline"]
         return name
@@ -206,7 +233,7 @@ class Client(Reads, Writes, Logs):
         return await self._ask("/federation/metrics")
 
     async def offer(self, kind: str, amount: int) -> None:
-        """Offer an amount of something to other regions; 0 takes the offer back."""
+        """Offer other regions an `amount` of a `kind` of resource; 0 takes the offer back."""
         region = await self._region()
         document = {"region": region, "kind": kind, "amount": amount} if amount else None
         entity = f"offers/{region}/{kind}"
@@ -215,7 +242,7 @@ class Client(Reads, Writes, Logs):
         await self.get(entity, token=token)  # so that the next grant sees it
 
     async def request(self, kind: str, amount: int) -> str:
-        """Ask all regions for an amount of something; return the request's id."""
+        """Ask all regions for an `amount` of a `kind` of resource; return the request's id."""
         name = secrets.token_hex(4)
         document = {"region": await self._region(), "kind": kind, "amount": amount}
         token = await self.put(f"requests/{name}", document, type="request")
@@ -223,7 +250,15 @@ class Client(Reads, Writes, Logs):
         return name
 
     async def grant(self, request: str, region: str, *, ttl_s: float = 3_600) -> str:
-        """Grant a request from a region's offer, or renew that grant; return who has granted it.
+        """Grant a request from a region's offer, or renew that grant.
+
+        Args:
+            request: Its id.
+            region: Whose offer to take.
+            ttl_s: After how long the grant ends by itself.
+
+        Returns:
+            The region that has granted it.
 
         Raises:
             DwcpError: `NoOffer`, `NotEnoughFree`, `GrantEnded`; `NotFound`: no such request;
@@ -234,18 +269,24 @@ class Client(Reads, Writes, Logs):
         return lender
 
     async def release(self, request: str) -> bool:
-        """End the grant of a request; return whether it still held."""
+        """End the grant of a `request`; return whether it still held."""
         answer = await self._ask("/federation/release", {"id": request})
         return bool(answer["released"])
 
     async def account(self, region: str, kind: str) -> dict[str, Any]:
-        """Return what a region has `offered`, `granted` and `free`, and its `grants`."""
+        """Return what `region` has `offered`, `granted` and `free` of a `kind`, with `grants`."""
         return await self._ask(f"/federation/accounts/{segment(region)}/{segment(kind)}")
 
     async def copy(self, topic: str, source: str, *, priority: str = "bulk") -> str:
-        """Copy a topic of another region to the node's region; return what it is called there.
+        """Mirror a topic of another region to the node's region, as `dwcp mirror add` does.
 
-        `dwcp.log` with priority `control` replicates the log of linearizable keys and locks.
+        Args:
+            topic: Its name. With `dwcp.log` and the priority `control`, keys and locks are copied.
+            source: The region that has it.
+            priority: `control`, `state` or `bulk`: which goes first on a full link.
+
+        Returns:
+            The name of the mirror topic.
         """
         rule = {"from": source, "topic": topic, "priority": priority}
         name: str = (await self._ask("/mirror", rule))["target"]

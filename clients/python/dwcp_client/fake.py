@@ -41,13 +41,23 @@ class _KeyedWrite(NamedTuple):
 
 
 class FakeClient(Writes):
-    """Has `Client`'s methods for entities, keeps them in memory, and answers as a lone node does.
+    """Stands in for `Client` in tests. It keeps entities in memory, and needs no `async with`.
+
+    Its reads and writes of entities have the results and error reasons of a lone node. It has no
+    linearizable keys, logs, other regions, size limits or merge functions. Its reads are never
+    stale, and have no older `versions`.
 
     Args:
-        merge_rules: The node's `state.merge_rules`.
+        merge_rules: Your nodes' `state.merge_rules`.
 
     Attributes:
-        state: All entities, by id.
+        state: Each `Entity` by id, deleted ones too.
+
+    Example:
+        dwcp = FakeClient(merge_rules=2)
+        await dwcp.put("vm-17", {"starts": 5})
+        await dwcp.add("vm-17", {"/starts": 1})
+        assert (await dwcp.get("vm-17")).document == {"starts": 6}
     """
 
     def __init__(self, *, merge_rules: int = 1) -> None:
@@ -77,7 +87,7 @@ class FakeClient(Writes):
         """Do nothing."""
 
     def advance(self, seconds: float) -> None:
-        """Let time pass, so that entities expire. It passes in no other way."""
+        """Let `seconds` pass, so that entities expire. Time passes in no other way."""
         self._now_s += seconds
         for entity in filter(self._has_expired, self._lifetimes):
             if self.state[entity].document is not None:
