@@ -131,10 +131,11 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
 
         Args:
             stream: The agent's stream of a `service_log_topic`.
-            buffer_bytes_max: How many bytes of entries may wait until their history is whole.
+            buffer_bytes_max: Bytes of entries that may wait for their history; 1 GiB by default.
 
         Yields:
-            What each record does to the log. Refused records are left out.
+            What each record does to the log. Refused records are left out. An entry has a `term`,
+            an `index` and `data`.
         """
         topics = set(getattr(stream.channel, "topics", ()))
         follower = LogFollower(self.consumer, self._kafka(), topics, buffer_bytes_max)

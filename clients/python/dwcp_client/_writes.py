@@ -141,8 +141,9 @@ class Writes(abc.ABC):
             A consistency token, as `put` does.
 
         Raises:
-            DwcpError: As `put`. `Conflict`: the change does not fit the document, as when it adds
-                to a text. `EntityDeleted`, under merge rules 2: put the entity first.
+            DwcpError: As `put`. `Conflict`: the change does not fit the document, as when an
+                array lacks the element. `EntityDeleted`: put the entity first. Under merge rules 1,
+                a deleted entity raises nothing and stays deleted.
 
         Example:
             await dwcp.patch("vm-17", {"/power": "on"}, add={"/starts": 1})
@@ -291,7 +292,8 @@ class Writes(abc.ABC):
         All are checked before any is stored. They are not atomic: readers may see some first.
 
         Args:
-            changes: Each as the JSON of `POST /state`, with its own `token` if it needs one.
+            changes: Each as the JSON of `POST /state`, such as `{"entity": "vm", "patch": {...}}`.
+                It may have its own `type`, `token`, `ttl_s` and `event_time`.
             idempotency_key: As in `WriteOptions`.
 
         Returns:
@@ -307,11 +309,7 @@ class Writes(abc.ABC):
         options = WriteOptions()
         if idempotency_key is not None:
             options["idempotency_key"] = idempotency_key
-        listed = list(changes)
-        for change in listed:
-            if not isinstance(change, Mapping):
-                raise invalid("change", change, "give a list of dictionaries")
-        return await self._post({"changes": [*map(dict, listed)]}, _headers(options))
+        return await self._post({"changes": [*map(_as_json, changes)]}, _headers(options))
 
     async def _write(self, change: dict[str, Any], token: str | None, options: WriteOptions) -> str:
         if unknown := options.keys() - WriteOptions.__optional_keys__:
@@ -322,12 +320,20 @@ class Writes(abc.ABC):
         if (ttl_s := options.get("ttl_s")) is not None:
             change["ttl_s"] = None if ttl_s == math.inf else ttl_s
         if (when := options.get("event_time")) is not None:
-            change["event_time"] = when.isoformat() if isinstance(when, datetime) else when
-        return await self._post(change, _headers(options))
+            change["event_time"] = when
+        return await self._post(_as_json(change), _headers(options))
 
     @abc.abstractmethod
     async def _post(self, body: dict[str, Any], headers: dict[str, str]) -> str:
         """Store a change, or the list in `changes`, and return the token."""
+
+
+def _as_json(change: Mapping[str, Any]) -> dict[str, Any]:
+    if not isinstance(change, Mapping):
+        raise invalid("change", change, "give a list of dictionaries")
+    if isinstance(when := change.get("event_time"), datetime):
+        return {**change, "event_time": when.isoformat()}
+    return dict(change)
 
 
 def _headers(options: WriteOptions) -> dict[str, str]:

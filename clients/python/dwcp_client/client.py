@@ -283,7 +283,7 @@ class Client(Reads, Writes, Logs):
         Args:
             topic: Its name. With `dwcp.log` and the priority `control`, keys and locks are copied.
             source: The region that has it.
-            priority: `control`, `state` or `bulk`: which goes first on a full link.
+            priority: Its place on a full link: `control`, `state`, `catch-up` or `bulk`.
 
         Returns:
             The name of the mirror topic.

@@ -1,11 +1,12 @@
 """The Python client, `dwcp.faust` and `dwcp.testing`, from their signatures and docstrings."""
 
+import ast
 import inspect
 import re
 import sys
 import textwrap
 import typing
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, NamedTuple, Self
 
@@ -19,11 +20,12 @@ from tests.harness.repository import ROOT
 
 sys.path.append(str(ROOT / "clients/python"))  # only pytest has it on its path
 import dwcp_client
-from dwcp_client import Client, FakeClient, _logs, _reads, _writes, keys
+from dwcp_client import Client, FakeClient, _logs, _reads, _values, _writes, keys
 
 _SECTION = re.compile(r"^(Args|Attributes|Returns|Yields|Raises|Example):\n", re.MULTILINE)
 _ITEM = re.compile(r"^(\*{0,2}\w+): ", re.MULTILINE)
 _MODULE = re.compile(r"\b(?:[a-z_]+\.)+(?=[A-Z]|datetime\b)")
+_ALIAS = re.compile(r"\b(Document|OnStale|Wait)\b")
 _LINE_CHARS = 100
 
 
@@ -56,20 +58,19 @@ def methods_of(kind: type, inherited_from: type = object) -> dict[str, Callable[
 
 
 def fields_of(kind: type) -> dict[str, Any]:
-    """Return the types of a class's public fields, without those of Faust's base classes."""
-    ours = [base for base in kind.__mro__ if not base.__module__.startswith("faust")]
-    declared = {name for base in ours for name in inspect.get_annotations(base)}
-    hints = inspect.get_annotations(kind) if issubclass(kind, faust.Record) else None
-    hints = hints or typing.get_type_hints(kind)
-    return {name: hint for name, hint in hints.items() if name in declared and name[0] != "_"}
+    """Return the types of a class's fields."""
+    if issubclass(kind, faust.Record | faust.App):  # what they inherit is Faust's
+        return inspect.get_annotations(kind)
+    hints = typing.get_type_hints(kind)
+    return {name: hint for name, hint in hints.items() if not name.startswith("_")}
 
 
 def _class(kind: type) -> Iterator[str]:
     docstring = Docstring.of(kind)
     yield f"### {kind.__name__}"
     if "Args" in docstring.sections:  # users make no others
-        yield fenced(_signature(f"class {kind.__name__}", kind.__init__, ""), "python")
-    yield from _description(docstring, _attributes(kind, docstring))
+        yield _signature(f"class {kind.__name__}", _definition(kind.__init__), "")
+    yield from _description(docstring, [*_attributes(kind, docstring)])
 
 
 def _attributes(kind: type, docstring: Docstring) -> Iterator[str]:
@@ -87,30 +88,50 @@ def _attributes(kind: type, docstring: Docstring) -> Iterator[str]:
 def _methods(owner: str, kind: type, inherited_from: type = object) -> Iterator[str]:
     for name, method in methods_of(kind, inherited_from).items():
         keyword = "async def" if inspect.iscoroutinefunction(method) else "def"
-        result = _type(inspect.signature(method).return_annotation)
+        definition = _definition(method)
+        result = ast.unparse(definition.returns)
         if hasattr(method, "__wrapped__"):  # by `asynccontextmanager`
             result = result.replace("AsyncIterator", "AsyncContextManager")
         yield f"### {owner}.{name}"
-        yield fenced(_signature(f"{keyword} {name}", method, f" -> {result}"), "python")
+        yield _signature(f"{keyword} {name}", definition, f" -> {result}")
         yield from _description(Docstring.of(method))
 
 
-def _signature(start: str, method: Callable[..., Any], end: str) -> str:
-    _self, *parameters = inspect.signature(method).parameters.values()
-    texts = [_MODULE.sub("", str(parameter)).replace("'", '"') for parameter in parameters]
-    kinds = [parameter.kind for parameter in parameters]
-    if inspect.Parameter.KEYWORD_ONLY in kinds:
-        texts.insert(kinds.index(inspect.Parameter.KEYWORD_ONLY), "*")
-    if len(line := f"{start}({', '.join(texts)}){end}") <= _LINE_CHARS:
-        return line
-    return "\n".join([f"{start}(", *(f"    {text}," for text in texts), f"){end}"])
+def _definition(method: Callable[..., Any]) -> Any:
+    """Parse its source, because each Python prints annotations in its own way."""
+    return ast.parse(textwrap.dedent(inspect.getsource(method))).body[0]
+
+
+def _signature(start: str, definition: ast.FunctionDef, end: str) -> str:
+    texts = [_ALIAS.sub(_spelt_out, text) for text in _parameters(definition.args)][1:]  # no `self`
+    if len(code := f"{start}({', '.join(texts)}){end}") > _LINE_CHARS:
+        code = "\n".join([f"{start}(", *(f"    {text}," for text in texts), f"){end}"])
+    return fenced(code.replace("'", '"'), "python")
+
+
+def _parameters(arguments: ast.arguments) -> Iterator[str]:
+    required = [None] * (len(arguments.args) - len(arguments.defaults))
+    yield from map(_parameter, arguments.args, [*required, *arguments.defaults])
+    if arguments.vararg or arguments.kwonlyargs:
+        yield f"*{ast.unparse(arguments.vararg)}" if arguments.vararg else "*"
+    yield from map(_parameter, arguments.kwonlyargs, arguments.kw_defaults)
+    if arguments.kwarg:
+        yield f"**{ast.unparse(arguments.kwarg)}"
+
+
+def _parameter(argument: ast.arg, default: ast.expr | None) -> str:
+    return ast.unparse(argument) + (f" = {ast.unparse(default)}" if default else "")
+
+
+def _spelt_out(alias: re.Match[str]) -> str:
+    return _type(getattr(_values, alias[0]))
 
 
 def _type(hint: object) -> str:
     return _MODULE.sub("", inspect.formatannotation(hint))
 
 
-def _description(docstring: Docstring, attributes: Iterator[str] | tuple[()] = ()) -> Iterator[str]:
+def _description(docstring: Docstring, attributes: Sequence[str] = ()) -> Iterator[str]:
     yield from map(prose, docstring.text.split("\n\n"))
     if arguments := docstring.items("Args"):
         yield "\n".join(_item(name, text) for name, text in arguments.items())

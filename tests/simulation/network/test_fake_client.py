@@ -2,6 +2,8 @@
 
 import json
 import random
+import time
+from datetime import UTC, datetime
 
 import pytest
 from dwcp_client import Client, DwcpError, FakeClient
@@ -92,7 +94,9 @@ async def outcome_of_list(client, changes, **options):
 
 async def test_a_list_of_changes_is_checked_whole_and_repeated_safely(clients):
     count_a, count_b = ({"entity": name, "add": {"/n": 1}} for name in "ab")
-    changes = [{"entity": "a", "document": {"disks": []}}, count_a, count_a, count_b]
+    earlier = datetime.fromtimestamp(time.time() - 9, UTC)
+    put_a = {"entity": "a", "document": {"disks": []}, "event_time": earlier}
+    changes = [put_a, count_a, count_a, count_b]
     stored = {"a": {"disks": [], "n": 2}, "b": {"n": 1}}
     malformed = [
         [],
