@@ -32,6 +32,9 @@ def balance(graph: str | None, client: dict[str, Any], *, yes: bool, as_json: bo
 
     Confirmed moves are written to dwcp.placements for your scheduler to carry out. With --json,
     nothing moves without --yes.
+
+    It proposes moves however small the gain. It reads only Kafka, so it measures no link and does
+    not know which regions are down.
     """
     asyncio.run(_balance(client, graph, is_sure=yes, as_json=as_json))
 

@@ -26,6 +26,17 @@ Examples:
   dwcp place --input tasks.txt --regions eu-west=64,us-east=16 --pin db=eu-west
   dwcp place --input workflow.json.gz --regions 3 --out cut.svg --json
   dwcp place --input services.json --regions eu,us --nodes hosts.json --split-cycles
+
+\b
+Figures of --json:
+  cross_bytes              each file's size, once for each further region that needs it
+  round_robin_cross_bytes  the same for round-robin, which keeps only the pins
+  blocks_cross_bytes       the same for blocks of equal work, in the input's order
+  whole_cycles_cost_bytes  what --split-cycles would save
+  transfer_s               the sum over all links of bytes / rate
+  ccr                      transfer_s / total work
+  lif                      the busiest region's time / the mean - 1
+  utilisation              an upper bound of the share of capacity that is in use
 """
 )
 @click.option(

@@ -13,7 +13,7 @@ Assignment = Sequence[int]  # the region's index for each task
 
 @dataclass(frozen=True)
 class Measures:
-    """What is expected of a placement; `docs/services/placement.md` has the formulas.
+    """What is expected of a placement; `measure` has the formulas.
 
     Attributes:
         cross_bytes: Each file once for every further region that needs it.

@@ -1,4 +1,7 @@
-"""Fits tasks into the memory of nodes, so that all can run at once."""
+"""Fits tasks into the memory of nodes, so that all can run at once.
+
+The search is bounded, so it can miss a packing that leaves almost nothing free.
+"""
 
 import math
 from collections.abc import Mapping, Sequence

@@ -1,4 +1,9 @@
-"""The link rates that a graph is placed with: measured where that is possible, else assumed."""
+"""The link rates that a graph is placed with: measured where that is possible, else assumed.
+
+A node measures only its own links. For a link without a current measurement, it assumes the first
+of these that it has: the last measurement, that of the opposite direction, the mean of the known
+links, or 1 Gbit/s.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple

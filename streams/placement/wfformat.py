@@ -11,6 +11,7 @@ from 1.5  `workflow.specification.tasks`      under `execution`   in one list, `
 
 The old schemas call `size` kilobytes, but published workflows have the same numbers there as in
 `sizeInBytes` later, and WfCommons' own migration keeps them. So it is read as bytes.
+A task's recorded memory is not read.
 """
 
 from collections import Counter

@@ -12,6 +12,11 @@ import (
 
 // A Raft log counts from 1 whichever checkpoint it continues. So [Raft.Submit] begins it with a
 // binding, a command that names the checkpoint. Neither the service nor the service log gets it.
+// Other readers of Raft's commands must skip it.
+//
+// Two mistakes can pass this check and apply commands twice. An old Raft log may lack a binding:
+// see checkUnbound. Or a node with an old Raft log joins a cluster that has applied commands. That
+// node stops, but Raft may have given the others its later entries.
 const (
 	bindingKey    = "dwcp_checkpoint"
 	bindingPrefix = `{"` + bindingKey + `":"`

@@ -1,4 +1,12 @@
-"""A guest's disks as QEMU and their host describe them, and what a move does with each. Pure."""
+"""A guest's disks as QEMU and their host describe them, and what a move does with each. Pure.
+
+Disks are paired by device, so their file names and formats may differ. A move writes only files in
+the target's `move.folder`, and never their backing files. It copies a read-only disk only if the
+target's is empty, or if both are raw. Any other disk must be shared, or equal already.
+
+Two kinds of disk lengthen the pause, because they are compared whole in it: a writable copy outside
+`move.folder`, and a file on shared storage that passes no locks between hosts.
+"""
 
 import json
 import re

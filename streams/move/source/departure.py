@@ -1,4 +1,10 @@
-"""Takes one guest through the phases of its move; `model/phases.py` says why that is safe."""
+"""Takes one guest through the phases of its move; `model/phases.py` says why that is safe.
+
+A move waits out a cut link while the guest runs, and continues where it was. It does not wait while
+the guest is paused in `switchover`: the guest resumes here. Any other fault before the handover
+fails the move, also a node, monitor or disk that stays silent. Once the copy has begun, a failure
+ends the waiting QEMU.
+"""
 
 import asyncio
 import contextlib

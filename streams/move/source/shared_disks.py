@@ -2,6 +2,10 @@
 
 A sample at the start finds an empty or foreign disk. The blocks that the guest writes from then on
 are compared in its pause, which finds a clone. `model/sharing.py` says what counts as proof.
+
+A difference that the guest would see in a writable disk fails the move. Without a proof either way,
+as for an idle guest, the move goes on with a warning. That is more likely with the capability
+`dirty-bitmaps`, because writes are then tracked only until the phase `memory`.
 """
 
 import asyncio

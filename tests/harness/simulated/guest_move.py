@@ -1,4 +1,4 @@
-"""The move of one simulated guest through a node's routes, judged by docs/rare-cases/moves.md."""
+"""A simulated guest's move through a node's routes, judged by docs/services/moving-vms.md."""
 
 import asyncio
 import json
