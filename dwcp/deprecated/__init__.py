@@ -1,4 +1,4 @@
-"""Commands, settings and topics of the first release, mapped to today's; see docs/upgrading.md.
+"""The first release's commands, settings and topics as today's; see docs/reference/deprecated.md.
 
 Its HTTP answers and metrics are in `streams.web.deprecated`.
 """

@@ -1,4 +1,4 @@
-"""Status fields and metrics of the first release, derived from today's; see docs/upgrading.md."""
+"""Derives the first release's status fields and metrics; see docs/reference/deprecated.md."""
 
 from collections import Counter
 from collections.abc import Iterator
