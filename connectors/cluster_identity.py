@@ -6,6 +6,10 @@ carries a request, and all connections of one client share a `ClusterIdentity`.
 
 The cluster id usually decides. But container images share one id, and some services give none. The
 region that `dwcp.region` names then tells clusters apart. That topic's id spares reading it again.
+
+If only our cluster has a readable `dwcp.region`, the brokers' addresses decide. Clusters without
+distinct ids look alike if the first had no `dwcp.region`, or the login may not describe it. A proxy
+that changes clusters behind an open connection goes unnoticed.
 """
 
 import threading

@@ -16,6 +16,11 @@ has been replaced, and does not know it, cannot hide both from each other.
 
 Sharing is never needed. A lone append, a large one, and all those of a transaction that was aborted
 go through their partitions' own writers. So a partition that takes no writes stops no other.
+
+No partition can move while the takeover id has no coordinator. After a failure, or another node's
+takeover, a node logs `transactions.not_shared` and does not share for `RETRY_S`. A successor aborts
+a shared transaction that stays open for `ABANDONED_S`. If its commit was on its way, the outcome of
+its writes is unknown.
 """
 
 import asyncio

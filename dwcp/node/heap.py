@@ -3,6 +3,9 @@
 Entities form no cycles, but a full collection visits them all. So one runs only when the heap has
 grown, and what survives it is frozen: no later collection visits that, and reference counting still
 frees it. A frozen object that later dies in a cycle stays, which is why only growth freezes.
+
+A link session that is open during a freeze is such an object. It costs about 0.1 MB, and its last
+data in flight.
 """
 
 import asyncio

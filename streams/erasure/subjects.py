@@ -1,4 +1,7 @@
-"""Recognises a subject without knowing its id. Pure."""
+"""Recognises a subject without knowing its id. Pure.
+
+Requests share a salt. So one hash of an entity's id finds its requests, however many there are.
+"""
 
 import hashlib
 from collections.abc import Collection

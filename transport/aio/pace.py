@@ -1,4 +1,8 @@
-"""Spaces the rounds of some work, so that under load each round gets larger instead."""
+"""Spaces the rounds of some work, so that under load each round gets larger instead.
+
+A request to Kafka costs a node more than several changes do. So a step takes all that waits, in all
+partitions, as one *round*. A lone change goes at once.
+"""
 
 import asyncio
 import math

@@ -1,4 +1,9 @@
-"""Whether a session should move to another path, judged by round trips. Pure."""
+"""Whether a session should move to another path, judged by round trips. Pure.
+
+Several addresses of one node in `peers` are *paths* of one session. A backlog uses all of them, and
+light traffic takes the control connection's. That changes to a path which stays clearly faster, but
+not during a guest's move or a request through a tunnel.
+"""
 
 import math
 from collections import deque

@@ -8,6 +8,9 @@ The evidence is the kernel's round trips and acknowledgements, which a busy node
 
 A delay may not be ours: a competing flow, jitter or a longer route. Yielding to it would starve the
 link. So a delay that stays while throughput falls is accepted, and tested again some seconds later.
+
+A queue beyond a TCP proxy is invisible from here. TCP alone sets the rate outside Linux, below 130
+kbit/s, and at round trips below 1 ms.
 """
 
 import math

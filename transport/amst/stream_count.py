@@ -41,7 +41,7 @@ _GROWTH: Final = 1.25
 _BUFFER_GROWTH: Final = 2.0
 _BUFFER_LIMITED_SHARE: Final = 0.1
 _FULL_RTT_RATIO: Final = 1.25  # an empty path shows 1.00 to 1.06, a full one 1.2 to 2
-_USABLE_BUFFER_SHARE: Final = 0.4  # measured: docs/internals/protocols.md
+_USABLE_BUFFER_SHARE: Final = 0.4  # measured: what a stream keeps in flight of its send buffer
 _MSS_BYTES: Final = 1_448
 
 

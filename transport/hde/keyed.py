@@ -1,5 +1,7 @@
 """The encoding `keyed`: each change as edits of its entity's last text. Pure.
 
+These edits are a change's *delta*. The field `deltas` of a `StateChange` is unrelated.
+
 The kernel turns a unit into columns, which go through the flow's window behind these numbers: the
 cache's budget in KiB, doubled, plus one if the cache begins empty; then each column's length. The
 budget travels with every unit, so both ends forget the same entities at the same moment.

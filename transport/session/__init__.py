@@ -1,5 +1,8 @@
 """One direction between two regions as a pure state machine, each end a class.
 
+A *session* has one control connection and several TCP connections for data, its *data streams*.
+*Credit* is the bytes that the receiver allows in flight.
+
 The region that has the log dials (`OutboundSession`); the region that wants it listens
 (`InboundSession`). A pair of regions has two sessions, one each way.
 

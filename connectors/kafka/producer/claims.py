@@ -1,5 +1,7 @@
 """What other writers have put into a partition since our claim, and whether it fences us. Pure.
 
+A *claim* is a record that a writer appends before it writes. It invalidates earlier writers.
+
 A later claim of another generation fences us. But all claims have one key, so compaction may leave
 only a still later one of our own generation. What the other writer has stored is not lost that way:
 compaction keeps a record for each key. So its record also fences us, as soon as we write that key.

@@ -7,6 +7,10 @@ mends it. That cannot be undone, so a transaction whose outcome nothing proves i
 
 A writer does that by itself before it writes to a partition. This module serves the partitions that
 nobody is about to write to with that producer id, and aiokafka's producer.
+
+Some topics need no proof from the coordinator. In a mirror topic, the stored position tells the
+outcome. In `dwcp.merged` the transaction is aborted, and its entities are published again. In
+`dwcp.audit` it is committed, because an entry only says that an act was attempted.
 """
 
 import asyncio

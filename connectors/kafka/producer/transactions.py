@@ -1,5 +1,8 @@
 """Kafka's transactions for whole record batches.
 
+This is Kafka's first protocol for transactions. The second (KIP-890) saves one request, but each
+leader then adds its own partitions, which takes longer unless the brokers are far away.
+
 A transaction ends only when each of its partitions has taken a marker. While one of them has no
 leader, or too few in-sync replicas, its transactional id can do nothing else: every request gets
 `ConcurrentTransactions`. The other partitions get their markers all the same.

@@ -1,4 +1,17 @@
-"""The module that links a node with other regions, and exchanges state with them."""
+"""The module that links a node with other regions, and exchanges state with them.
+
+================  =====================================================================
+part              job
+================  =====================================================================
+`LinkIdentity`    says in each handshake who the node is, and which Kafka it uses
+`LinkEnds`        listens, and dials each peer
+`Exchange`        holds what all sessions of state share
+`Fallbacks`       reads a peer's Kafka directly while its link is down
+`FirstLink`       keeps the node unready while a peer knows its region by another Kafka
+`RulesSwitch`     moves the region's log to new merge rules once all regions can follow
+`LinkReport`      describes them for status and health
+================  =====================================================================
+"""
 
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack

@@ -1,4 +1,8 @@
-"""Destroys the encryption keys that a subject had before its erasure."""
+"""Destroys the encryption keys that a subject had before its erasure.
+
+A key's age shows only where it was made, and a rewrap copies it. So its id names that region, which
+alone encrypts under it, and lists it if it is stale.
+"""
 
 import asyncio
 from collections import defaultdict

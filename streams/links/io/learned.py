@@ -1,4 +1,8 @@
-"""Senders for those nodes of a peer that its listed addresses do not lead to."""
+"""Senders for those nodes of a peer that its listed addresses do not lead to.
+
+NODES names each node of the peer. Its sender tries known load balancers, the node's own address,
+and then the other listed addresses.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final

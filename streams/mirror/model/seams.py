@@ -1,5 +1,7 @@
 """Where mirroring began in a partition that was not copied from its start. Pure.
 
+A *seam* is that pair of offsets: one in the source, and one in the copy.
+
 A topic that moves back and forth keeps the positions of earlier reversals. Their offsets do not
 show their age, because a log may have been truncated since. So a reversal names the position that
 it supersedes; any other was stored after it.

@@ -1,5 +1,8 @@
 """The records of `dwcp.mirror`: how far each partition has been copied. Pure.
 
+A partition's *position* is the next source offset to mirror, with its topic ids and leader epochs.
+Unlike a consumer group's offset, it never expires and costs no request of its own.
+
 =======================================  ==================================================
 key (JSON)                               value (JSON)
 =======================================  ==================================================

@@ -1,5 +1,8 @@
 """Which partitions a node mirrors, and under which transactional id.
 
+A node's *share* is the partitions that it mirrors. A *duty* is what one transactional writer
+commits: some slots of `dwcp.mirror`, and the share within them.
+
 Partitions are dealt to the nodes in turn (`TopicOrder`), so several nodes write to one slot.
 A node that mirrors alone owns whole slots, and its claims name no generation.
 """

@@ -1,4 +1,7 @@
-"""What is observed of a mirror partition, and the problems that it reveals. Pure and frozen."""
+"""What is observed of a mirror partition, and the problems that it reveals. Pure and frozen.
+
+*Evidence* is the last checks of a partition's two ends. Status is derived from it and its age.
+"""
 
 from collections.abc import Sequence
 from typing import Final, NamedTuple

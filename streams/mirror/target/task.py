@@ -1,4 +1,7 @@
-"""Decides which partitions of one source region this node mirrors. It outlives its upstreams."""
+"""Decides which partitions of one source region this node mirrors. It outlives its upstreams.
+
+A *task* is the part of a node's share that comes from one source. An *upstream* feeds it.
+"""
 
 import asyncio
 import contextlib

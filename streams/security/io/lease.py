@@ -6,7 +6,8 @@ is not ready until `NOTICE_S` later. So whoever has read such a write has also r
 it sends, even after a pause or a cut from Kafka. Nobody waits for a dead node, and a busy one asks
 Kafka once in `LEASE_S`. While the topic has no leader, `notices` stand in for its end.
 
-The nodes' clocks need not agree. Each has to measure durations to within a fifth.
+The nodes' clocks need not agree. Each has to measure durations to within a fifth, and to count
+the time for which its machine was frozen.
 """
 
 import asyncio

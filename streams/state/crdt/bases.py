@@ -3,6 +3,9 @@
 A put that names its own stamp as `base_version` may be built on; a patch that names it stands for a
 whole document. Both ends of the chain stand in one log, written by one producer, so that the bases
 follow from that log alone: every region decides alike, whatever else it has applied.
+
+A base keeps a whole document. So an erasure's scrub ends the bases of its region's nodes, which
+then send whole documents.
 """
 
 from typing import Final, NamedTuple

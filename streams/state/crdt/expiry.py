@@ -3,6 +3,9 @@
 An entity is hidden when our own log passes its deadline. It is *unheard* until the log of every
 other region has passed it too, and only then *expired*. After an outage of the partition in any
 region, the logs have to pass the end of a grace instead: `outages`.
+
+A lifetime is replicated, but being expired is not, so a late renewal loses nothing. Only two weeks
+later does an amendment delete the entity.
 """
 
 import math

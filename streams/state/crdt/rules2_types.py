@@ -14,6 +14,9 @@ lifetime  ttl_s               no entity, once nobody has written it for so long
 ========  ==================  =============================================================
 
 Whatever regions collect at different times adds nothing to the fingerprint.
+
+A reset names a region's running total and its count of adds. Only the furthest reset counts, so two
+of them do not subtract twice.
 """
 
 import json

@@ -1,4 +1,8 @@
-"""Chooses where one partition of one origin's log is read from; routes may overlap. Pure."""
+"""Chooses where one partition of one origin's log is read from; routes may overlap. Pure.
+
+The origin's link is preferred, then its Kafka, and then the neighbour with the shortest path. A
+route is dropped if it delivers nothing for `STALL_S` while another is ahead.
+"""
 
 import enum
 import math

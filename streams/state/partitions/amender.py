@@ -3,6 +3,9 @@
 A review depends on what the region had merged at that moment, so it must not be repeated. Each
 transaction therefore also stores up to which offset the log has been reviewed, after the dead
 letters of the refused changes are durable. A new owner reviews only what follows that offset.
+
+A killed owner can leave changes unreviewed. Its successor orders them by append time, so for
+concurrent writes its verdict can differ from what readers saw.
 """
 
 import asyncio

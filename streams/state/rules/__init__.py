@@ -11,4 +11,19 @@ as it will be after the amendments that are still under way (`overlay`). Readers
 
 Under rules 1 nothing can be amended, so the HTTP route translates or refuses: `translation`.
 Under both, it tries a change before it stores it: `trial`. `surprises` counts what gets past it.
+
+For example, US has added 30 to `/n`. A producer in EU then puts `{"n": 50}`, at offset 7:
+
+==  ====================================================================  ======  ===========
+    step                                                                  stored  readers get
+==  ====================================================================  ======  ===========
+1   EU's owner finds that the put meets a counter: `screening`            30      30
+2   It applies the put, and sees that US's add still counts: `review`     80
+3   Before any reader runs, it puts a reset of the add in the `overlay`   80      50
+4   It appends that amendment at offset 9. Now offset 7 may be shipped    80      50
+5   US receives a preview of the amendment, and then the put              80      50
+6   Each region applies offset 9, and drops it from the overlay           50      50
+==  ====================================================================  ======  ===========
+
+Readers never wait for offset 9, and US can go on writing if EU is lost after step 5.
 """

@@ -1,5 +1,8 @@
 """Compares what a change does by itself with what its writer expects. Pure.
 
+A *review* is the origin's check of a change against the merged state, under merge rules 2. An
+*amendment* is the record that then completes or undoes the change.
+
 A review has two halves. The constructor sees the entity before the change, and `amendment` sees it
 afterwards and returns the steps that make up the difference.
 """

@@ -1,5 +1,8 @@
 """Snapshots of a partition as buckets in a compacted topic.
 
+A *bucket* is one of the 64 parts into which a partition's entities are hashed. A snapshot writes
+the changed buckets, and then a manifest.
+
 Record keys in `dwcp.snapshots` (partition p holds the snapshot of partition p):
 
 ==================  ======================================================================

@@ -1,4 +1,8 @@
-"""Which tables have dead letters that were not replayed, here and in other regions. Pure."""
+"""Which tables have dead letters that were not replayed, here and in other regions. Pure.
+
+A dead letter's row is lacking in all regions. So an entity beside the table's shapes tells the
+other regions of it.
+"""
 
 import json
 from collections import defaultdict
