@@ -38,8 +38,10 @@ within    share of forecasts at most 30 % off
 coverage  share of outcomes inside the interval; the target is 80 %
 
 \b
-Example:
+Examples:
   dwcp forecast backtest --input traces.csv.gz --json
+  iperf3 --client HOST --time 600 --omit 3 --json > link.json
+  dwcp forecast backtest --input link.json
 """
 )
 @click.option(
