@@ -39,27 +39,30 @@ class TlsError(LinkError):
 
 
 class UntrustedCertificateError(TlsError):
-    """A certificate that no authority of ours, or of the peer's, has signed."""
+    """One side does not trust the other's certificate. Give both the same `link.tls.ca`."""
 
 
 class CertificateExpiredError(TlsError):
-    """A certificate is out of its time."""
+    """A certificate is not valid at this time. Run `dwcp certs rotate`, or correct the clock."""
 
 
 class NoCertificateError(TlsError):
-    """The dialling side showed no certificate."""
+    """The dialling side showed no certificate. Set `link.tls` on both sides."""
 
 
 class WrongIdentityError(TlsError):
-    """A good certificate, but of another region or federation than it has to be."""
+    """The certificate is for another region or federation. Issue the right one."""
 
 
 class NotTlsError(TlsError):
-    """We encrypt, the other side does not."""
+    """This side encrypts, and the other does not.
+
+    Set `link.tls` on both sides, and give `peers` the port of the peer's `link.listen`.
+    """
 
 
 class UnexpectedTlsError(TlsError):
-    """The other side encrypts, we do not."""
+    """The other side encrypts, and this one does not. Set `link.tls` on both sides."""
 
 
 class AccessDeniedError(DwcpError):
@@ -69,12 +72,12 @@ class AccessDeniedError(DwcpError):
 
 
 class UnauthorizedError(AccessDeniedError):
-    """It shows neither a token nor a certificate that we know."""
+    """The request has no valid bearer token or certificate."""
 
     status = 401
 
 
 class ForbiddenError(AccessDeniedError):
-    """It shows one, which does not give this right."""
+    """The bearer token or certificate lacks this permission."""
 
     status = 403

@@ -8,13 +8,13 @@ class LogGapError(DwcpError):
 
 
 class UnavailableError(DwcpError):
-    """The promise cannot be kept just now: nothing happened, and later it may work."""
+    """The keys cannot be served now, for example without a leader. Nothing was written."""
 
     is_retryable = True
 
 
 class AnswerLostError(DwcpError):
-    """A command was sent and its answer did not come: send it again in the same session."""
+    """The write of a key may have happened. Send it again in the same session."""
 
     is_retryable = True
     is_definite = False

@@ -154,7 +154,7 @@ class LogError(DwcpError):
 
 
 class LogUnavailableError(LogError):
-    """No broker answered; nothing was written."""
+    """Kafka is unavailable, and nothing was written."""
 
 
 class UnknownPartitionError(LogUnavailableError):
@@ -170,7 +170,10 @@ class NotEnoughReplicasError(LogUnavailableError):
 
 
 class OutcomeUnknownError(LogError):
-    """A write was sent and its answer never came: it may stand in the log or not."""
+    """Kafka has not answered a write, so it may be stored or not.
+
+    Over HTTP, retry with the same idempotency key.
+    """
 
     is_definite = False
 
@@ -195,31 +198,34 @@ class RecordTooLargeError(LogError):
 
 
 class PartitionNotHeldError(DwcpError):
-    """Another node of the region holds the partition, or nobody does yet."""
+    """Another node of the region holds the partition, or none does, as during a rebalance.
+
+    A request first waits up to 4 s for one.
+    """
 
     is_retryable = True
 
 
 class NotYetError(DwcpError):
-    """An answer as fresh as was asked for is not there yet."""
+    """The node has not caught up far enough, or too few regions have confirmed."""
 
     is_retryable = True
 
 
 class PreconditionFailedError(DwcpError):
-    """The entity is not as a conditional write demands."""
+    """The entity is not as `If-Match` or `If-None-Match` demands."""
 
     text_without_values = "the entity is not as the write's condition demands"
 
 
 class IdempotencyKeyReusedError(DwcpError):
-    """An earlier request with other changes had the same key."""
+    """The idempotency key was used for other changes of that entity. Keep them in one request."""
 
     text_without_values = "the idempotency key was used for other changes"
 
 
 class TooManyIdempotencyKeysError(DwcpError):
-    """A partition could remember another key only by forgetting one too early."""
+    """A partition could remember another idempotency key only by forgetting one too early."""
 
     is_retryable = True
 
@@ -306,7 +312,7 @@ class ConflictError(EventError):
 
 
 class EntityDeletedError(ConflictError):
-    """A patch of an entity that was deleted less than a week ago."""
+    """The patched entity was deleted less than a week ago. Put it first."""
 
     text_without_values = "the entity was deleted: put it before you patch it"
 
@@ -337,9 +343,10 @@ class ResidencyError(DwcpError):
 
 
 class InvalidChangeError(DwcpError):
-    """A change that cannot be: names the field, the value and the remedy.
+    """A field or parameter is wrong. The message names it, its value and the remedy.
 
-    The field may be a path that a user chose. The remedy must not repeat it, or the value.
+    Note:
+        The field may be a path that a user chose. The remedy must not repeat it, or the value.
     """
 
     def __init__(self, field: str, value: object, remedy: str) -> None:
@@ -354,17 +361,17 @@ class InvalidChangeError(DwcpError):
 
 
 class MoveError(DwcpError):
-    """An image cannot be moved: says which side cannot do what."""
+    """An image or a guest cannot be moved, or its move cannot be cancelled any more."""
 
 
 class TaskGraphError(ConfigError):
-    """A task graph that cannot be placed: names the task, file or line."""
+    """The task graph cannot be placed. The message names the task, file or line."""
 
     text_without_values = "the task graph cannot be placed"
 
 
 class TableError(DwcpError):
-    """A topic cannot be a table, or not as it was asked for."""
+    """The topic cannot be a table as it was asked for, or a node's file declares the table."""
 
 
 class PlannerError(DwcpError):
@@ -372,7 +379,7 @@ class PlannerError(DwcpError):
 
 
 class ClockTooFarError(DwcpError):
-    """What is to be overwritten was stamped by a clock far ahead of ours: we would lose."""
+    """The entity is stamped in the future, so it would hide this change."""
 
     text_without_values = "an entity is stamped far ahead of Kafka's clock: correct the clocks"
 
@@ -406,7 +413,10 @@ class UnexpectedMessageError(ProtocolError):
 
 
 class UnknownSessionError(ProtocolError):
-    """A data connection of a session that is not here, or not any more."""
+    """A data connection belongs to no session here.
+
+    This is harmless: a peer has tested an address, or a balancer has chosen another node.
+    """
 
 
 class MalformedMessageError(ProtocolError):
@@ -428,7 +438,7 @@ class LinkError(DwcpError):
 
 
 class PeerSilentError(LinkError):
-    """Nothing came from the peer for longer than the time-out."""
+    """The peer sent nothing in time. Check firewalls, or raise `link.connect_ms`."""
 
 
 class TooManyConnectionsError(LinkError):
@@ -444,7 +454,10 @@ class OtherNodeError(LinkError):
 
 
 class NodeUnreachedError(LinkError):
-    """No address leads to a node that its region has named."""
+    """No address leads to a node that its region has named.
+
+    Open that node's link port, put it behind the listed balancer, or list it in `peers`.
+    """
 
 
 class PeerNotReadingError(LinkError):
@@ -452,7 +465,10 @@ class PeerNotReadingError(LinkError):
 
 
 class CrowdedOutError(LinkError):
-    """Too many connections have not said yet who they are: the oldest of the busiest address go."""
+    """Too many connections have not said who they are, so the oldest of the busiest address go.
+
+    Let only peers reach the link port.
+    """
 
 
 class PeerRefusedError(LinkError):

@@ -1,14 +1,13 @@
 """How every command speaks: results on stdout, progress and errors on stderr.
 
 With `--json` the only result is one JSON object; what people read then goes to stderr.
-
-Exit codes: 0 done, 1 the command's own verdict is bad, 2 wrong use, 3 an error of ours.
 """
 
 import functools
 import os
 import sys
 from collections.abc import Callable, Mapping
+from enum import IntEnum
 from pathlib import Path
 from typing import Any, Final, NoReturn, ParamSpec, TypeVar
 
@@ -20,8 +19,24 @@ from schemas.errors import ConfigError, DwcpError
 P = ParamSpec("P")
 R = TypeVar("R")
 
-FAILED: Final = 1
-ERROR: Final = 3
+
+class ExitCode(IntEnum):
+    """How a command ends. Click itself exits with `DONE` and `WRONG_USE`."""
+
+    DONE = 0
+    """The command succeeded."""
+    FAILED = 1
+    """A check failed. The command's `--help` says which."""
+    WRONG_USE = 2
+    """The command line is wrong."""
+    ERROR = 3
+    """An error occurred, such as an invalid file or an unreachable cluster."""
+    INTERRUPTED = 130
+    """The command was ended by Ctrl-C."""
+
+
+FAILED: Final = ExitCode.FAILED.value
+ERROR: Final = ExitCode.ERROR.value
 
 console = LiteralConsole()  # results
 progress_console = LiteralConsole(stderr=True)  # progress and errors

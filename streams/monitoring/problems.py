@@ -19,88 +19,170 @@ NODE: Final = "node"  # in place of a module
 class Severity(StrEnum):
     """How much a problem matters, the least first. All but a warning fail `--check`."""
 
-    WARNING = auto()  # a risk; everything still works
-    UNKNOWN = auto()  # something has not been checked yet
-    DEGRADED = auto()  # a part of the module's work is not done
-    FAILED = auto()  # none of it is done
+    WARNING = auto()
+    """There is a risk, but everything works."""
+    UNKNOWN = auto()
+    """Something has not been checked yet."""
+    DEGRADED = auto()
+    """A part of the module's work is not done."""
+    FAILED = auto()
+    """The module cannot do its work."""
 
 
 class ProblemKind(StrEnum):
-    """What is wrong. Programs and alert rules rely on these names."""
+    """What is wrong. Programs and alert rules rely on these names.
+
+    The docstrings are published in docs/reference/status.md, which lists warnings apart.
+    """
 
     # Links and routes
     LINK_DOWN = auto()
+    """A peer cannot be reached."""
     LINK_REFUSED = auto()
+    """A peer answers, but one side refuses the link."""
     LINK_STALLED = auto()
+    """A link is open, but its data does not get through."""
     ADDRESS_DOWN = auto()
+    """Warning: One address of a peer does not answer, but another does."""
     PARTITIONS_UNREACHED = auto()
+    """Some partitions have no link with the peer's node that holds them."""
     PARTITIONS_UNSENT = auto()
+    """This region cannot send some partitions of its state to a peer."""
     NO_ROUTE = auto()
+    """A region's state does not arrive on any route."""
     LOG_FORKED = auto()
+    """A region's state log differs from the copy that was made of it."""
     STATE_TRANSFER = auto()
+    """A region is getting a whole copy of the state."""
     FALLBACK_IN_USE = auto()
+    """A link is down, and the peer's state comes by the fallback."""
     FALLBACK_FAILED = auto()
+    """A link is down, and the fallback does not work either."""
     FALLBACK_UNTRIED = auto()
+    """Warning: The fallback to a peer's Kafka is not known to work. The node tries it every 5
+    minutes."""
     REGION_UNLISTED = auto()
+    """Warning: A region that is not in `peers` can change state here."""
     ADDRESS_OVERRIDDEN = auto()
+    """Warning: A peer is dialled at the address that a `join` stored, and not at the file's."""
     CERTIFICATE_EXPIRED = auto()
+    """A certificate has expired, or is not valid yet."""
     CERTIFICATE_EXPIRING = auto()
+    """Warning: A certificate expires within 14 days."""
     CERTIFICATE_UNUSABLE = auto()
+    """Warning: A certificate's files cannot be loaded, so the node keeps the earlier one."""
     UNITS_REFUSED = auto()
+    """A peer cannot decode some of what this node sends."""
     # State
     STATE_TOO_OLD = auto()
+    """Another region's state is over 30 s old here."""
     PEER_BEHIND = auto()
+    """A peer is over 30 s behind this region's state."""
     PARTITION_STOPPED = auto()
+    """A state partition cannot go on."""
     STATE_DIFFERED = auto()
+    """Two regions have applied the same changes, but their entities differed."""
     STATE_INCOMPLETE = auto()
+    """Warning: This region may lack some changes."""
     RESTRICTED_DATA_HELD = auto()
+    """Warning: A region still holds data that a residency rule keeps from it."""
     OPEN_TRANSACTION = auto()
+    """An open transaction holds up a state partition."""
     CLOCK_SKEW = auto()
+    """The node's clock is over 1 s off its brokers', or another region's records are stamped in the
+    future. In the second case, that region's staleness is unknown, tombstones are kept, and
+    overwriting its changes may fail. `clocks` in `/status` has the figures."""
     MERGE_RULES = auto()
+    """Something holds up the switch to merge rules 2. `merge_rules` in `/status` lists who lacks
+    the release or the setting."""
     MERGED_TOPIC = auto()
+    """`dwcp.merged` cannot be kept up to date."""
     TABLE_TROUBLE = auto()
+    """A table cannot be loaded or published, or is over 30 s behind. Dead letters that were not
+    replayed are only a warning."""
     CLEAR_TEXT = auto()
+    """An encrypted key-space has unencrypted changes."""
     CHANGES_MISPLACED = auto()
+    """Warning: A producer writes changes to the wrong partition."""
     REGISTRY_UNAVAILABLE = auto()
+    """The Schema Registry of state cannot be used."""
     # The mirror and service logs
     TOPIC_NOT_MIRRORED = auto()
+    """A mirrored topic is not being copied. Its cause says why."""
     TOPIC_TOO_OLD = auto()
+    """A mirror topic is over 30 s behind."""
     TOPIC_MAY_DIFFER = auto()
+    """Warning: A mirror topic may differ from its source."""
     TOPIC_UNWRITTEN = auto()
+    """MirrorMaker's heartbeats or checkpoints cannot be written."""
     RETENTION_RISK = auto()
+    """Warning: Retention may delete records within 6 hours that another region lacks."""
     SOURCE_DOWN = auto()
+    """No broker of a source answers."""
     SOURCE_UNVERIFIED = auto()
+    """The settings of a source that is read directly have not worked yet."""
     GROUPS_NOT_SYNCED = auto()
+    """The offsets of some consumer groups are not synced."""
     LOG_TROUBLE = auto()
+    """A service log has stopped, or does not reach one of its targets."""
     LOG_TOO_OLD = auto()
+    """A target is over 30 s behind a service log."""
     # Other modules, and the node
     GROUP_STOPPED = auto()
+    """A consensus group cannot serve its keys and locks."""
     GROUP_FILLING = auto()
+    """A consensus group is at least 80 % full. `consensus_usage` in `/status` has the figures."""
     PLACEMENT_FAILED = auto()
+    """A task graph could not be placed."""
     MOVE_IN_DOUBT = auto()
+    """It is unknown in which region a moved guest runs."""
     FAILED_OVER = auto()
+    """Warning: A region serves in place of another one, until the failback."""
     SPLIT_BRAIN = auto()
+    """After a failover, applications have written in the old home within the last minute."""
     KAFKA_UNREADABLE = auto()
+    """The node cannot read its own region's Kafka."""
     FOREIGN_CLUSTER = auto()
+    """Warning: A broker's address leads to another Kafka cluster."""
     SETTINGS_LOST = auto()
+    """`dwcp.settings` has lost what commands or nodes had stored."""
     KEYS_AT_RISK = auto()
+    """`dwcp.keys` does not safely hold the encryption keys."""
     TOO_FEW_REPLICAS = auto()
+    """Warning: DWCP's topics have too few replicas."""
     ERASURE_UNCONFIRMED = auto()
+    """Warning: A region has not confirmed an erasure."""
     MASTER_KEY_MISSING = auto()
+    """The node lacks a master key that some encryption keys need."""
     CREDENTIAL_UNUSABLE = auto()
+    """A password, token or other credential cannot be used."""
     FORWARDING_REFUSED = auto()
+    """Another node of the region refuses this node's bearer token or certificate."""
     PLAIN_ADDRESS = auto()
+    """An address uses http:// where it has to be encrypted."""
     NAME_SHARED = auto()
+    """Several nodes have the same name. `namesakes` in `/status` lists them."""
     RESTRICTIONS_DIFFER = auto()
+    """Warning: The nodes of this region have different residency or encryption settings."""
     RESTRICTIONS_UNSHARED = auto()
+    """The node cannot make sure that all nodes of its region obey the same restrictions."""
     RESTRICTION_INEFFECTIVE = auto()
+    """Warning: A restriction may not do what you meant."""
     MEMORY_HIGH = auto()
+    """The node uses 85 % of its memory budget."""
     MEMORY_TIGHT = auto()
+    """Warning: The node would reach 85 % of its memory budget if another node were lost."""
     MEMORY_UNKNOWN = auto()
+    """The node cannot read its memory limit."""
     TASK_FAILING = auto()
+    """A background task keeps failing. The cause begins with the event to look for in the node's
+    log, such as `forecast.failed`."""
     NOT_READY = auto()
+    """The node does not serve yet."""
     NOT_CHECKED = auto()
+    """Something has not been checked yet, such as a mirrored topic."""
     OTHER = auto()
+    """A node reports that a module is not well, without naming a kind."""
 
 
 _USUAL_REMEDIES: Final = {

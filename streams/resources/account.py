@@ -1,6 +1,7 @@
 """What a region has lent of one kind of resource. Pure."""
 
 from collections.abc import Mapping
+from enum import StrEnum
 from typing import Any, Final
 
 from typing_extensions import TypedDict
@@ -23,12 +24,27 @@ Grants = dict[str, Grant]
 """By the id of the request."""
 
 
+class GrantRefusal(StrEnum):
+    """The reasons of a `GrantRefusedError`. A lender of a later release may give others."""
+
+    GRANT_ENDED = "GrantEnded"
+    """The grant has expired or was released. Make a new request."""
+    CONFLICT = "Conflict"
+    """A request for resources has changed after its grant."""
+    NO_OFFER = "NoOffer"
+    """The region offers no resource of this kind."""
+    NOT_ENOUGH_FREE = "NotEnoughFree"
+    """Too little of the offer is free."""
+    TOO_MANY_GRANTS = "TooManyGrants"
+    """The offer has as many grants as it can have. Release some."""
+
+
 class GrantRefusedError(DwcpError):
     """The offering region does not grant a request."""
 
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(message)
-        self._reason = reason
+        self._reason = str(reason)
 
     @property
     def reason(self) -> str:
@@ -70,15 +86,15 @@ def with_grant(grants: Grants, offered: int, name: str, grant: Grant, *, is_new:
     others = {other: grants[other] for other in grants if other != name}
     held = grants.get(name)
     if held is None and not is_new:
-        raise GrantRefusedError("GrantEnded", "it expired or was released: make a new request")
+        raise GrantRefusedError(GrantRefusal.GRANT_ENDED, "it expired or was released: make a new request")
     if held is not None and (held["to"], held["amount"]) != (grant["to"], grant["amount"]):
-        raise GrantRefusedError("Conflict", "the request changed after its grant: make a new one")
+        raise GrantRefusedError(GrantRefusal.CONFLICT, "the request changed after its grant: make a new one")
     if not offered:
-        raise GrantRefusedError("NoOffer", "it offers none")
+        raise GrantRefusedError(GrantRefusal.NO_OFFER, "it offers none")
     if grant["amount"] > (free := balance(others, offered)["free"]):
-        raise GrantRefusedError("NotEnoughFree", f"{free} of {offered} are free")
+        raise GrantRefusedError(GrantRefusal.NOT_ENOUGH_FREE, f"{free} of {offered} are free")
     if len(others) >= GRANTS_MAX:
-        raise GrantRefusedError("TooManyGrants", f"the offer has {GRANTS_MAX} grants: release some")
+        raise GrantRefusedError(GrantRefusal.TOO_MANY_GRANTS, f"the offer has {GRANTS_MAX} grants: release some")
     # A late retry must not shorten a lease that the borrower already relies on.
     is_longer = held is None or grant["expires_ms"] > held["expires_ms"]
     return others | {name: grant} if is_longer else grants

@@ -24,15 +24,15 @@ class StaleTermError(AppendRefusedError):
 
 
 class IndexGapError(AppendRefusedError):
-    """The entries do not adjoin the log."""
+    """Entries are missing before these. Continue after the answer's `last_index`."""
 
 
 class EntryMismatchError(AppendRefusedError):
-    """The log holds another entry than the writer assumes."""
+    """The same index and term has other data, or the entry before has another term."""
 
 
 class LogFullError(AppendRefusedError):
-    """The log has as many entries as a node indexes."""
+    """The log has as many entries as a node indexes. Store a snapshot."""
 
 
 class StaleSnapshotError(AppendRefusedError):
@@ -55,11 +55,14 @@ class LogIncompleteError(AppendRefusedError):
 
 
 class NotOriginError(AppendRefusedError):
-    """Another region writes the log, or a takeover is unfinished."""
+    """Another region or epoch has the log, its topic is lost, or a promotion is unfinished.
+
+    If the answer has `held_by`, that promotion may have kept the entries.
+    """
 
 
 class NotOptedInError(AppendRefusedError):
-    """Only a log with failover can do this."""
+    """Only a log that has opted in to failover can do this."""
 
     def __init__(self, feature: str) -> None:
         super().__init__(f'{feature} needs failover: append with "failover": true at the origin')
@@ -74,15 +77,15 @@ class SecondLogError(LogConflictError):
 
 
 class ForceNeededError(LogConflictError):
-    """A takeover could lose confirmed entries."""
+    """Promoting the log could lose confirmed entries."""
 
 
 class TakeoverLostError(LogConflictError):
-    """A concurrent takeover has a later epoch."""
+    """A concurrent promotion has a later epoch."""
 
 
 class RegionUnreachableError(DwcpError):
-    """A region that has to take part does not answer."""
+    """A region of the log does not answer."""
 
     is_retryable = True
 
@@ -92,12 +95,12 @@ class LogGoneError(DwcpError):
 
 
 class EntriesGoneError(LogGoneError):
-    """A snapshot has replaced the entries."""
+    """A snapshot has replaced the entries. Load it, and read on after its index."""
 
 
 class EntriesMissingError(LogGoneError):
-    """The log's first append began after the entries."""
+    """The log begins after these entries. `from=1` reads from its start."""
 
 
 class RecordsDeletedError(LogGoneError):
-    """The topic has lost records that no snapshot replaces."""
+    """The log's topic has lost records that no snapshot replaces."""

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
+from streams.web.server.reasons import GRAPHVIZ
 from streams.web.api.node import ASSIGNMENT, GRAPH, GraphQuery
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
@@ -41,7 +42,7 @@ def add_routes(server: web.Application, app: Any) -> None:
             async with drawing:
                 image = await asyncio.to_thread(_draw, program, source.getvalue())
         except (OSError, subprocess.SubprocessError) as error:
-            return json_error(500, "Graphviz", f"{error} Ask for ?format=dot instead")
+            return json_error(*GRAPHVIZ, f"{error} Ask for ?format=dot instead")
         return web.Response(body=image, content_type="image/png")
 
     bind(server, ASSIGNMENT, assignment)

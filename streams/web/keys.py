@@ -9,6 +9,7 @@ from connectors.encryption import Encryption
 from connectors.log import Log
 from schemas.errors import LogError
 from streams import topics
+from streams.web.server.reasons import NO_KEYS
 from streams.cleanup_times import expiry, latest_s
 from streams.security.encryption_keys import destroy_keys, rewrap_keys
 from streams.web.api.erasure import DESTROY_KEYS, REWRAP_KEYS, DestroyBody
@@ -41,7 +42,7 @@ def add_routes(
 
     async def rewrap(_: Call) -> dict[str, int] | web.Response:
         if encryption is None:
-            return json_error(400, "NoKeys", "this node has no master key: set encryption.keys")
+            return json_error(*NO_KEYS, "this node has no master key: set encryption.keys")
         return {"keys": await rewrap_keys(log_, encryption), "unread": encryption.read_again()}
 
     bind(app, DESTROY_KEYS, destroy)

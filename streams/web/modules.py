@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
+from streams.web.server.reasons import MODULE_OFF
 from streams.federation.figures import figures
 from streams.web.api import (
     console,
@@ -39,7 +40,7 @@ _TOP_OPERATIONS: Final[dict[str, tuple[AnyOperation, ...]]] = {
 
 def add_off_routes(app: web.Application, module: str) -> None:
     """Answer 404 `ModuleOff` for the operations of a module."""
-    error = AnsweredError(404, "ModuleOff", f"off at this node: set `{module}.enabled: true`")
+    error = AnsweredError(*MODULE_OFF, f"off at this node: set `{module}.enabled: true`")
     dispatcher_of(app).refuse_below(error, *_TOP_OPERATIONS.get(module, ()))
 
 
@@ -78,11 +79,11 @@ def add_stateless_routes(app: web.Application, region: str, status: Callable[[],
     refuse(no_state, state_regions.SYNC_ENTITY, resources.SHOW_ACCOUNT)
     no_consensus = AnsweredError(503, "Unavailable", f"consensus is {_ONLY_MIRRORS}")
     refuse(no_consensus, keys.LIST_KEYS, keys.OPEN_SESSION)
-    off = AnsweredError(404, "ModuleOff", _ONLY_MIRRORS)
+    off = AnsweredError(*MODULE_OFF, _ONLY_MIRRORS)
     refuse(off, console.LIST_LETTERS, peers.FEDERATION, moves.MOVES, links.PROBE_LINK)
 
 
 def _no_baseline(call: Call) -> Json:
     if call.json():  # these bytes would be lost
-        raise AnsweredError(404, "ModuleOff", _ONLY_MIRRORS)
+        raise AnsweredError(*MODULE_OFF, _ONLY_MIRRORS)
     return {"baseline": None}

@@ -8,6 +8,7 @@ from aiohttp import web
 
 from schemas.errors import NotYetError
 from schemas.registry import Record
+from streams.web.server.reasons import NOT_FOUND
 from streams.placement.agent import Placing, checked_graph, delete_graph, write_graph
 from streams.placement.graph import unknown_regions
 from streams.placement.placements import Placements
@@ -57,7 +58,7 @@ async def _delete(placing: Placing, call: Call) -> api.GraphDeleted:
 
 
 def _not_found(name: str) -> AnsweredError:
-    return AnsweredError(404, "NotFound", f"there is no graph {name!r}: see GET /placements")
+    return AnsweredError(*NOT_FOUND, f"there is no graph {name!r}: see GET /placements")
 
 
 async def _submit(placements: Placements, placing: Placing, call: Call[Query, bytes]) -> object:

@@ -9,6 +9,7 @@ from typing import Any
 from aiohttp import web
 
 from schemas.errors import DwcpError
+from streams.web.server.reasons import NOT_FOUND
 from streams.service_logs.answers import LogRefusal
 from streams.service_logs.errors import LogConflictError, LogGoneError, LogNotFoundError
 from streams.service_logs.io.appends import check_snapshot_size
@@ -45,7 +46,7 @@ class ServiceLogRoutes:
         try:
             answer = await handler(call)
         except LogNotFoundError as error:
-            return json_error(404, "NotFound", str(error))
+            return json_error(*NOT_FOUND, str(error))
         except LogGoneError as error:
             return _refusal(error, {})
         except LogConflictError as error:
@@ -131,8 +132,12 @@ class ServiceLogRoutes:
         return response
 
 
-def _refusal(error: DwcpError, facts: Mapping[str, object]) -> web.Response:
-    status = 503 if error.is_retryable else 409
+def refusal_status(error: DwcpError) -> int:
+    """Return the status code with which a call about a service log is refused."""
     if isinstance(error, LogGoneError):
-        status = 410
-    return json_error(status, error.reason, str(error), **facts)
+        return 410
+    return 503 if error.is_retryable else 409
+
+
+def _refusal(error: DwcpError, facts: Mapping[str, object]) -> web.Response:
+    return json_error(refusal_status(error), error.reason, str(error), **facts)

@@ -6,6 +6,7 @@ from typing import Any
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError, NotYetError, TableError
+from streams.web.server.reasons import NOT_FOUND
 from streams.monitoring.problems import name_partitions
 from streams.state.tables.declarations import Table, check_topic
 from streams.state.tables.io.declaring import Declaring
@@ -83,7 +84,7 @@ class _Handlers:
     async def show_left_out(self, call: Call[api.LeftOutQuery]) -> api.LeftOutRows:
         topic, limit = call.query.topic, call.query.limit
         if topic not in self._tables.declared():
-            raise AnsweredError(404, "NotFound", f"{topic!r:.100} is no table: see GET /tables")
+            raise AnsweredError(*NOT_FOUND, f"{topic!r:.100} is no table: see GET /tables")
         first = heapq.nsmallest(limit, self._tables.left_out(topic))
         rows = [api.LeftOutRow(entity=entity_id, reason=why) for entity_id, why in first]
         if call.is_forwarded:

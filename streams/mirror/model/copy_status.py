@@ -25,12 +25,20 @@ CATCHING_UP_S: Final = 2.0  # the copy of a busy topic is always a moment behind
 FRESH_S: Final = 7.0  # an older answer of the other region is no evidence
 
 UP: Final = "up"
+"""Both clusters were checked recently, and the copy is at most 2 s behind."""
 CATCHING_UP: Final = "catching up"
+"""Both clusters were checked recently, and the copy is more than 2 s behind."""
 STARTING: Final = "starting"
+"""It has not been checked yet."""
 PAUSED: Final = "paused"
-WAITING: Final = "waiting"  # for something that is retried: a topic, a broker, a transaction
+"""You have paused or promoted it."""
+WAITING: Final = "waiting"
+"""Something holds it up, and DWCP retries every 1 to 10 s."""
 DOWN: Final = "down"
+"""The other region does not answer, or no node works on the partition."""
 STOPPED: Final = "stopped"
+"""Continuing would lose, duplicate or change records, or is not allowed."""
+
 STATES: Final = (STOPPED, DOWN, WAITING, PAUSED, STARTING, CATCHING_UP, UP)  # worst first
 
 

@@ -16,12 +16,20 @@ class SyncState(StrEnum):
     """The states of a group's offset sync that this release knows."""
 
     FAILED = "failed"
+    """An offset cannot be read, translated or committed, or is ahead of the home's."""
     UNKNOWN = "unknown"
+    """Its home does not answer."""
     BEHIND = "behind"
+    """It has read records that are not mirrored, has members here, or is held back by records that
+    only this region has."""
     SYNCED = "synced"
+    """Its offsets here match those at its home."""
     HOME = "home"
-    LEFT_OUT = "left out"  # it has nothing to sync
-    NO_MATCH = "no match"  # of a rule
+    """This region is its home."""
+    LEFT_OUT = "left out"
+    """It has no offsets to sync."""
+    NO_MATCH = "no match"
+    """The rule matches no group."""
 
 
 class SyncStatus(TypedDict):

@@ -19,46 +19,105 @@ _DELETE: Final = "; delete "
 
 
 class Cause(StrEnum):
-    """Causes that the mirror finds itself; Kafka's errors go by their `DwcpError.reason`."""
+    """Causes that the mirror finds itself; Kafka's errors go by their `DwcpError.reason`.
+
+    The docstrings are published in docs/reference/status.md, which lists warnings apart.
+    """
 
     RETENTION_OVERRUN = "RetentionOverrun"
+    """The source has deleted records before they were copied. `--at earliest` continues at the
+    oldest record left."""
     TOPIC_RECREATED = "TopicRecreated"
+    """The source topic was deleted and created again. `--at earliest` appends the new topic."""
     LOG_TRUNCATED = "LogTruncated"
+    """The source has lost records that were copied already. `--at next` continues where the logs
+    diverge. `--at earliest` appends the whole partition again."""
     TARGET_TRUNCATED = "TargetTruncated"
+    """The mirror topic has lost its last records. `--at earliest` continues at or before the first
+    of them."""
     UNKNOWN_POSITION = "UnknownPosition"
+    """The mirror topic holds records, and DWCP cannot tell where they end in the source. `--at
+    next` continues at the offset that status names. `--at earliest` appends the whole partition."""
     RECORD_TOO_LARGE = "RecordTooLarge"
+    """A record is too large to be copied. `--at next` leaves it out, and `--at earliest` tries
+    again."""
     RECORD_REFUSED = "RecordRefused"
+    """The mirror topic's settings refuse a record. `--at next` leaves it out, and `--at earliest`
+    tries again."""
     CORRUPT_BATCH = "CorruptBatch"
+    """A record batch is damaged. `--at next` leaves it out, and `--at earliest` tries again."""
 
     REFUSED = "Refused"
+    """A residency rule forbids the copy, or the copy would form a loop."""
     KAFKA_ACCESS = "KafkaAccess"
+    """DWCP lacks a permission in Kafka."""
     TOPIC_MISMATCH = "TopicMismatch"
+    """The mirror topic has a setting with which it cannot be a true copy."""
 
     PROMOTED = "Promoted"
+    """The mirror topic has become a normal topic, so nothing is copied into it."""
     FINDING_START = "FindingStart"
+    """DWCP is finding the offset at which to begin. A takeover waits until MirrorMaker has stopped.
+    """
     NO_MATCHING_TOPIC = "NoMatchingTopic"
+    """The rule matches no topic. Check the name, and DWCP's ACLs at the source."""
     SOURCE_TOPIC_MISSING = "SourceTopicMissing"
+    """The source does not list a topic that was mirrored. Check the topic, and DWCP's ACLs there.
+    """
     NO_LINK = "NoLink"
+    """The other region does not answer. See `dwcp status`."""
     NO_NODE = "NoNode"
+    """No node works on the partition. See `dwcp status`."""
     NOT_CHECKED = "NotChecked"
+    """The source has not answered a check, so the copy's state is unknown. Check its brokers. This
+    can also be a warning."""
     NO_PROGRESS = "NoProgress"
+    """Records wait, but none is copied. Check the brokers."""
     SLOW_LINK = "SlowLink"
+    """Records arrive, but the link or a Kafka quota holds them back."""
     OPEN_TRANSACTION = "OpenTransaction"
+    """An open transaction hides the records behind it. End the transaction."""
 
     DELETES_MAY_BE_MISSING = "DeletesMayBeMissing"
+    """Warning: The copy of a compacted topic may keep rows that its source has deleted. Accept
+    that, or rebuild."""
     FOREIGN_RECORDS = "ForeignRecords"
+    """Warning: Somebody else has written to the mirror topic. Accept that, or rebuild."""
     PARTITION_COUNT_DIFFERS = "PartitionCountDiffers"
+    """Warning: The mirror topic has more partitions than its source. Rebuild, because Kafka cannot
+    remove them."""
     RECORDS_SKIPPED = "RecordsSkipped"
+    """Warning: Records were left out, by `resume --at` or `--on-overrun continue`. Accept that, or
+    rebuild."""
     RULE_CONFLICT = "RuleConflict"
+    """Warning: Several rules or files claim the topic. Make them agree."""
     SETTING_CORRECTED = "SettingCorrected"
+    """Warning: The mirror topic had a setting that may have changed or deleted records. Accept
+    that, or rebuild."""
     SETTING_REFUSED = "SettingRefused"
+    """Warning: A setting of the source was not copied. Grant DWCP the permission, or correct the
+    topic yourself. DWCP itself refuses a setting that could delete your records."""
     ACLS_NOT_COPIED = "AclsNotCopied"
+    """Warning: The source's ACLs could not be copied. Grant DWCP the permission, or add them
+    yourself."""
     SHORTER_RETENTION = "ShorterRetention"
+    """Warning: The mirror topic drops records sooner than its source. Grant DWCP the permission to
+    change that, or correct the topic yourself."""
     TARGET_TRIMMED = "TargetTrimmed"
+    """Warning: The mirror topic has lost old records that the source still has. Rebuild, or wait
+    until the source has dropped them too."""
     TIERED_SOURCE = "TieredSource"
+    """Warning: Only the source has tiered storage. Turn it on, or allow disk space for the whole
+    history."""
     UNKNOWN_SCHEMA_ID = "UnknownSchemaId"
+    """Warning: The source's registry does not list a schema id, so it was copied unchanged. Correct
+    the cause, and rebuild."""
     UNREPLICATED_RECORDS = "UnreplicatedRecords"
+    """Warning: The old home holds records that never reached the promoted topic. Replay them with a
+    failback."""
     WRONG_SCHEMA_ID = "WrongSchemaId"
+    """Warning: A schema id was copied unchanged, and the target's registry has a schema of its own
+    under that id. Correct the cause, and rebuild."""
 
 
 # The cause with which a source of any release says that none of its brokers lists topics.

@@ -18,18 +18,29 @@ class Verdict(StrEnum):
     """Whether a failover would go well; the worst first."""
 
     AT_RISK = "at risk"
+    """A part is not ready, and the report says why."""
     UNKNOWN = "unknown"
+    """Something could not be checked."""
     READY = "ready"
+    """You could fail over now."""
     NOT_MIRRORED = "not mirrored"
+    """Nothing is mirrored."""
 
 
 class Part(StrEnum):
     """What has a verdict of its own. The topics include their groups and permissions."""
 
     TOPICS = "topics"
+    """Every mirrored topic is `up`, with no warning but `TieredSource`, `SettingRefused` or
+    `UnknownSchemaId`. Every promoted topic has a standby again. Every selected group could move
+    exactly once its consumers stop. The applications have their permissions at the standby."""
     LOGS = "logs"
+    """Each target could promote its service logs without `force`. In JSON, `refusal` says why not.
+    """
     STATE = "state"
+    """Every partition arrives, and is at most 30 s old."""
     KEYS = "keys"
+    """Their log is mirrored. Local keys are always at risk, and global keys count as state."""
 
 
 class GroupMove(StrEnum):

@@ -8,6 +8,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
+from streams.web.server.reasons import BAD_BODY, BODY_TOO_SLOW, BODY_TOO_LARGE
 from streams.web.api.operation import BodyLimit
 from streams.web.server.statuses import BodyError
 
@@ -43,11 +44,11 @@ class BodyReader:
             async with asyncio.timeout(BODY_S):
                 return await request.read()
         except TimeoutError:
-            raise BodyError(408, "BodyTooSlow", f"the body took more than {BODY_S:g} s") from None
+            raise BodyError(*BODY_TOO_SLOW, f"the body took more than {BODY_S:g} s") from None
         except web.HTTPRequestEntityTooLarge:
             raise _too_large(request, limit) from None
         except web.RequestPayloadError as error:
-            raise BodyError(400, "BadBody", f"the body cannot be read: {error}") from None
+            raise BodyError(*BAD_BODY, f"the body cannot be read: {error}") from None
 
     async def _read_large(self, request: web.Request, limit: BodyLimit) -> bytes:
         """`request.read` would keep the body for as long as the request waits."""
@@ -104,4 +105,4 @@ def decode(body: bytes, parse: Callable[[bytes], Any]) -> Any:
 
 def _too_large(request: web.Request, limit: BodyLimit | None) -> BodyError:
     usual = f"the body has more than {request.client_max_size} bytes: send less in one request"
-    return BodyError(413, "BodyTooLarge", limit.message if limit else usual)
+    return BodyError(*BODY_TOO_LARGE, limit.message if limit else usual)

@@ -10,6 +10,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from schemas.partitioning import key_space_of
+from streams.web.server.reasons import TOO_MANY_REQUESTS
 from streams.web.api.operation import (
     Permission,
     Queue,
@@ -132,4 +133,4 @@ def _sender_of(call: Call) -> _Sender:
 
 
 def _too_many(size: int) -> TryLaterError:
-    return TryLaterError(429, "TooManyRequests", f"{size} requests are in progress: try later")
+    return TryLaterError(*TOO_MANY_REQUESTS, f"{size} requests are in progress: try later")

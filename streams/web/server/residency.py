@@ -7,6 +7,7 @@ from typing import Protocol
 from schemas.errors import LogUnavailableError
 from schemas.partitioning import key_space_of
 from streams import topics
+from streams.web.server.reasons import RESIDENCY
 from streams.federation.io.membership import Membership
 from streams.security.gate import Content, Entities, Mention, State, Topic
 from streams.security.io.lease import LEASE_S
@@ -102,7 +103,7 @@ class ResidencyGate:
 
 def _refused(refusal: str, region: str) -> AnsweredError:
     text = f"{refusal}: the response could contain data that must not be in {region}"
-    return AnsweredError(403, "Residency", text)
+    return AnsweredError(*RESIDENCY, text)
 
 
 def _contents(call: Call) -> list[Content]:  # noqa: PLR0911 - one for each kind

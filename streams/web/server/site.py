@@ -17,6 +17,7 @@ from aiohttp import web
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from schemas.addresses import join_address
+from streams.web.server.reasons import TOO_MANY_CONNECTIONS
 from streams.web.api.operation import (
     Urgency,
 )
@@ -106,7 +107,7 @@ class BoundedSite(web.BaseSite):
         if not (is_public or is_for_region or call.urgency in (Urgency.URGENT, Urgency.MONITORING)):
             self._refused_count += 1
             text = f"{self.admission.capacity.admitted} connections are open: try later"
-            raise TryLaterError(503, "TooManyConnections", text)
+            raise TryLaterError(*TOO_MANY_CONNECTIONS, text)
 
     def metrics(self) -> Iterator[Metric]:
         """Yield how many connections are open, allowed and refused."""

@@ -16,6 +16,7 @@ from schemas.errors import (
     LogError,
     PreconditionFailedError,
 )
+from streams.web.server.reasons import CERTIFICATE_LAPSED
 from streams.web.api.operation import (
     AnyOperation,
 )
@@ -61,7 +62,7 @@ class CertificateLapsedError(AnsweredError):
 
     def __init__(self, cause: str) -> None:
         text = f"the client certificate {cause}: connect again with a valid one"
-        super().__init__(503, "CertificateLapsed", text)
+        super().__init__(*CERTIFICATE_LAPSED, text)
 
 
 def status_of(error: DwcpError) -> int:

@@ -7,6 +7,7 @@ from aiohttp import web
 
 from connectors.producer import StateProducer
 from schemas.errors import InvalidChangeError
+from streams.web.server.reasons import MODULE_OFF
 from streams.state.live.plain_watches import PlainWatches
 from streams.state.live.positions import FROM, PositionExpiredError
 from streams.state.live.resumable import ResumableWatches
@@ -78,7 +79,7 @@ class StateRoutes:
     async def _watch_from(self, call: _WatchCall, wanted: Filter, start: str) -> web.StreamResponse:
         if self.resumable is None:
             text = f"`{FROM}` needs dwcp.merged: set `state.merged_topic: true` on all nodes"
-            return json_error(404, "ModuleOff", text)
+            return json_error(*MODULE_OFF, text)
         with self.resumable.serving():
             try:
                 chunks = await self.resumable.open(
