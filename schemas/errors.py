@@ -345,8 +345,9 @@ class ResidencyError(DwcpError):
 class InvalidChangeError(DwcpError):
     """A field or parameter is wrong. The message names it, its value and the remedy.
 
-    Note:
-        The field may be a path that a user chose. The remedy must not repeat it, or the value.
+    Attributes:
+        field: May be a path that a user chose.
+        remedy: Must not repeat the field, or the value.
     """
 
     def __init__(self, field: str, value: object, remedy: str) -> None:

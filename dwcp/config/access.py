@@ -77,7 +77,10 @@ class SecretConfig(Section):
         return self.spellings(name, environ)[-1]
 
     def spellings(self, name: str, environ: Mapping[str, str] = os.environ) -> tuple[str, ...]:
-        """As `read`, but a variable's exact text goes first: its white space may be meant."""
+        """As `read`, but a variable's exact text goes first: its white space may be meant.
+
+        A login tries each spelling, and keeps to the one that worked.
+        """
         if self.env is not None and self.file is not None:
             raise ConfigError(name, str(self.file), "give either env or file")
         if self.env is not None:
@@ -160,8 +163,8 @@ class WebConfig(Section):
     )
     demo: str = Field("", description="set by a demo: the console can then cause its faults")
     tls: WebTlsConfig = WebTlsConfig()
-    read_token: SecretConfig = SecretConfig()
-    write_token: SecretConfig = SecretConfig()
+    read_token: SecretConfig = Field(SecretConfig(), description="bearer token for reads")
+    write_token: SecretConfig = Field(SecretConfig(), description="bearer token for writes")
     write_token_reads: bool = Field(
         default=False, description="whether the write token may also read"
     )
@@ -170,7 +173,9 @@ class WebConfig(Section):
     )
     reads_max: int = Field(64, ge=1, description="requests that read, at once; further ones queue")
     writes_max: int = Field(
-        32, ge=1, description="requests that write, at once; if unset, also 256 of up to 4 KiB"
+        32,
+        ge=1,
+        description="requests that write, at once; if unset, 32 and another 256 of up to 4 KiB",
     )
 
     @field_validator("bind")

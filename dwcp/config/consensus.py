@@ -23,7 +23,9 @@ class LocalConfig(Section):
     peers: list[str] = Field(
         [], description="Raft addresses of the other nodes; three nodes survive one failure"
     )
-    password: SecretConfig = SecretConfig()
+    password: SecretConfig = Field(
+        SecretConfig(), description="the group's password; white space in a variable belongs to it"
+    )
 
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""

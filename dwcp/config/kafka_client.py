@@ -37,7 +37,7 @@ class OAuthConfig(Section):
 
     token_url: str | None = Field(None, description="token endpoint, for client credentials")
     client_id: str | None = Field(None, description="OAuth client id")
-    client_secret: SecretConfig = SecretConfig()
+    client_secret: SecretConfig = Field(SecretConfig(), description="OAuth client secret")
     urlencode: bool = Field(
         default=False, description="true: URL-encode id and secret in the request's header"
     )
@@ -47,8 +47,10 @@ class OAuthConfig(Section):
     ca_files: tuple[str, ...] = Field(
         (), description="further CA files, or patterns such as certs/*.crt"
     )
-    truststore: StoreConfig = StoreConfig()
-    token: SecretConfig = SecretConfig()
+    truststore: StoreConfig = Field(StoreConfig(), description="CAs of the token endpoint")
+    token: SecretConfig = Field(
+        SecretConfig(), description="a ready-made token, in place of token_url"
+    )
     extensions: dict[str, str] = Field({}, description="SASL extensions, sent to the broker")
 
     @field_validator("token_url")
@@ -109,9 +111,11 @@ class KafkaClientConfig(Section):
     )
     cert: Path | None = Field(None, description="client certificate, for mutual TLS")
     key: Path | None = Field(None, description="its key; if encrypted, set key_password")
-    key_password: SecretConfig = SecretConfig()
-    truststore: StoreConfig = StoreConfig()
-    keystore: StoreConfig = StoreConfig()
+    key_password: SecretConfig = Field(SecretConfig(), description="password of that private key")
+    truststore: StoreConfig = Field(StoreConfig(), description="CA certificates")
+    keystore: StoreConfig = Field(
+        StoreConfig(), description="client certificate and private key, for mutual TLS"
+    )
     check_hostname: bool = Field(
         default=True, description="whether a broker's certificate has to name its host"
     )
@@ -120,7 +124,7 @@ class KafkaClientConfig(Section):
         description="PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, AWS_MSK_IAM, GSSAPI",
     )
     username: str | None = Field(None, description="SASL user name")
-    password: SecretConfig = SecretConfig()
+    password: SecretConfig = Field(SecretConfig(), description="SASL password")
     oauth: OAuthConfig = OAuthConfig()
     aws: AwsConfig = AwsConfig()
     kerberos: KerberosConfig = KerberosConfig()

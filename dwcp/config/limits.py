@@ -13,7 +13,8 @@ class Limit(NamedTuple):
 
     Attributes:
         place: `module:NAME` of the constant that enforces it, or `module:Class.field` of a default.
-        meaning: What it bounds, with the unit, and what happens at it.
+        meaning: What it bounds and, after a semicolon, what happens beyond it. The limit's name
+            ends with its unit.
     """
 
     place: str
@@ -75,7 +76,7 @@ _PLACES: Final = {
     ),
     "change.drift_ms": (
         "schemas.changes:DRIFT_MS_MAX",
-        "timestamp's lead over its append time; then replaced (merge rules 1: dead-lettered)",
+        "timestamp's lead over its append time; it is replaced, or dead-lettered by merge rules 1",
     ),
     "change.amount": (
         "schemas.changes:AMOUNT_MAX",
@@ -171,7 +172,7 @@ _PLACES: Final = {
     ),
     "move.outage_s": (
         "streams.move.link.tunnel:OUTAGE_S",
-        "a running guest's move waits so long for its link; then it fails",
+        "wait of a running guest's move for its link; then the move fails",
     ),
     "move.parallel": (
         "streams.move.mover:PARALLEL_MAX",
@@ -191,7 +192,7 @@ _PLACES: Final = {
     ),
     "hde.rows": (
         "transport.hde.delta:ROWS_MAX",
-        "records and changes per `delta` unit, which only nodes up to 0.6.0 send",
+        "records and changes per incoming `delta` unit",
     ),
     "erasure.requests": (
         "streams.erasure.io.eraser:REQUESTS_MAX",
@@ -262,7 +263,7 @@ _PLACES: Final = {
     ),
     "http.idempotency_changes": (
         "streams.state.snapshots.receipts:CHANGES_MAX",
-        "changes under those keys; more get 503",
+        "changes under a partition's idempotency keys; more get 503",
     ),
     "http.watch_ids": (
         "streams.state.queries.client_table:IDS_MAX",
@@ -289,7 +290,7 @@ _PLACES: Final = {
     ),
     "http.all_watch_pending_bytes": (
         "streams.state.live.plain_watch:SHARED_PENDING_BYTES_MAX",
-        "unread lines of all those watchers; then each that is 64 KiB behind ends",
+        "unread lines of all watchers together; then each that is 64 KiB behind ends",
     ),
     "http.resumable_watchers": (
         "streams.state.live.resumable:RESUMABLE_MAX",
@@ -297,12 +298,15 @@ _PLACES: Final = {
     ),
     "http.watch_readers": (
         "streams.state.live.feeds:FEEDS_MAX",
-        "Kafka readers that they share; further groups wait to catch up",
+        "Kafka readers that those clients share; further ones wait to catch up",
     ),
-    "http.queue_s": ("streams.web.server.bounds:QUEUE_S", "wait for a place; then 429"),
+    "http.queue_s": (
+        "streams.web.server.bounds:QUEUE_S",
+        "wait of a request for its turn; then 429",
+    ),
     "http.queued_bytes": (
         "streams.web.server.bounds:QUEUED_BYTES_MAX",
-        "buffered bodies of requests that wait for a place; further ones above 4 KiB get 429",
+        "buffered bodies of requests that wait their turn; further ones above 4 KiB get 429",
     ),
     "http.large_waiting": (
         "streams.web.server.admission:LARGE_WAITING_MAX",
@@ -324,7 +328,7 @@ _PLACES: Final = {
     "file.yaml_depth": ("schemas.text.strict_yaml:DEPTH_MAX", "levels of nesting in YAML"),
     "file.yaml_values": (
         "schemas.text.strict_yaml:VALUES_MAX",
-        "keys and values in YAML, aliases expanded; 100 characters of text count as one more",
+        "keys and values in YAML, with aliases expanded and one more for each 100 characters",
     ),
     "file.config_errors": (
         "dwcp.config.loading:PROBLEMS_MAX",
@@ -341,7 +345,7 @@ _PLACES: Final = {
     ),
     "file.document_line_chars": (
         "schemas.text.decoding:LINE_CHARS_MAX",
-        "line of documents; lines are streamed, so there may be any number",
+        "line of documents, of which a file may have any number",
     ),
     "file.blank_chars": (
         "dwcp.inputs.documents:BLANK_CHARS_MAX",
@@ -371,10 +375,3 @@ LIMITS: Final = {name: Limit(*entry) for name, entry in _PLACES.items()}
 def limit_values() -> dict[str, Any]:
     """Return every fixed limit's value by name."""
     return {name: limit.value for name, limit in LIMITS.items()}
-
-
-def limits_table() -> str:
-    """Return the table of docs/reference/limits.md; a test fails when the page is stale."""
-    lines = ["| limit | value | meaning |", "|---|---|---|"]
-    lines += [f"| `{n}` | {limit.value:,} | {limit.meaning} |" for n, limit in LIMITS.items()]
-    return "\n".join(lines) + "\n"

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from dwcp.config.access import SecretConfig, Section
+from dwcp.config.limits import LIMITS
 from dwcp.config.original_keys import original_keys
 from schemas.errors import ConfigError
 
@@ -49,7 +50,9 @@ def explain(model: type[Section], detail: Mapping[str, Any]) -> list[ConfigError
             return [ConfigError(".".join(parents), "***", _SECRET_PLACE)]  # `password: {TEXT}`
         if old := list(original_keys(field, value)):
             return [ConfigError(*key) for key in old]
-        if near := _nearest(model, detail["loc"]):
+        if field in LIMITS:
+            remedy = "this is a fixed limit, which no setting changes: remove it"
+        elif near := _nearest(model, detail["loc"]):
             remedy = f"there is no such field: did you mean {near!r}?"
     return [ConfigError(field, value, remedy)]
 

@@ -94,7 +94,8 @@ class MirrorConfig(Section):
         16,
         ge=1,
         le=1_024,
-        description="maximum in-flight MiB per peer node and priority; if unset, up to 128",
+        description="maximum in-flight MiB per peer node and priority; if unset, it grows "
+        "from 16 to 128 as needed",
     )
     flush_ms: int = Field(
         100, ge=0, le=10_000, description="wait for more after a small fetch, like linger.ms"

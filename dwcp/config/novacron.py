@@ -1,6 +1,12 @@
 """Loads a file of NovaCron's: its `dwcp:` block, and the sections beside that.
 
 A key is translated, or gets a warning. It is refused if ignoring it could turn a safeguard off.
+
+A key is refused if it contradicts `link.enabled`, `link.plain`, `link.members_only` or
+`state.replicated`, or if it is unknown and looks like a security setting, a misspelling or one of
+DWCP's own. A protection that the node does not give is refused too. It is only a warning in a file
+that has no keys but those of NovaCron's Go structs `Config` and `FederationConfiguration`, because
+such a node must still start after an upgrade.
 """
 
 import copy
@@ -353,11 +359,10 @@ def _require_no_slip(model: type[Section], key: str) -> None:
         raise ValueError(f"DWCP does not read this key: did you mean {near[0]!r}?")
 
 
-def original_table() -> str:
-    """Return the reference's table of translated keys; a test fails when that page is stale."""
-    rows = [
-        f"| {key} | {advice.removeprefix('write ')} |"
+def translated_keys() -> dict[str, str]:
+    """Return NovaCron's keys that are translated, each with what to write in its place."""
+    return {
+        key: advice.removeprefix("write ")
         for key, advice in ORIGINAL_KEYS.items()
         if key in _SWITCHES or key in _CONVERSIONS
-    ]
-    return "\n".join(["| key | replacement |", "|---|---|", *rows]) + "\n"
+    }

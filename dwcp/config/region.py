@@ -255,7 +255,8 @@ class LinkConfig(Section):
         8,
         ge=1,
         le=1_024,
-        description="maximum in-flight raw MiB per incoming link; if unset, it grows up to 64",
+        description="maximum in-flight raw MiB per incoming link; if unset, it grows from 8 to "
+        "64 as needed",
     )
     flush_ms: int = Field(
         25,

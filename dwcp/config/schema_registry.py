@@ -55,7 +55,7 @@ class SchemaRegistryConfig(Section):
     cert: Path | None = Field(None, description="client certificate, for mutual TLS")
     key: Path | None = Field(None, description="its key, without a password")
     username: str | None = Field(None, description="user name for basic authentication")
-    password: SecretConfig = SecretConfig()
+    password: SecretConfig = Field(SecretConfig(), description="password for basic authentication")
     oauth: RegistryOAuthConfig = RegistryOAuthConfig()
 
     @field_validator("url")

@@ -9,6 +9,7 @@ leader.
 """
 
 import re
+from enum import StrEnum
 from typing import Final, NamedTuple
 
 from schemas.registry import Record
@@ -40,6 +41,21 @@ class Command(NamedTuple):
         """Whether it creates a key with a lease."""
         is_put = self.operation == "put" and self.value is not None
         return is_put and self.expected == 0 and self.ttl_ms > 0
+
+
+class KeyRefusal(StrEnum):
+    """Why a command changes nothing. A leader of a later release may give other reasons."""
+
+    CONFLICT = "Conflict"
+    """A linearizable key has another version than expected."""
+    NOT_A_NUMBER = "NotANumber"
+    """An `add` finds no whole number in the key, or the sum is too large."""
+    FULL = "Full"
+    """The consensus group is full. Delete keys."""
+    SESSION_EXPIRED = "SessionExpired"
+    """The session has ended. An earlier attempt may have been applied, so read the key."""
+    SEQUENCE_PASSED = "SequencePassed"
+    """The session has sent a later write. This one may have been applied, so read the key."""
 
 
 class Answer(NamedTuple):
@@ -118,12 +134,12 @@ class Machine:
             return self._change(command)
         session = self.sessions.pop(command.session, None)
         if session is None:
-            return Answer("SessionExpired")
+            return Answer(KeyRefusal.SESSION_EXPIRED.value)
         if command.sequence > session.sequence:
             session = Session(command.sequence, self.clock_ms, self._change(command))
         self.sessions[command.session] = session
         is_last = command.sequence == session.sequence
-        return session.answer if is_last else Answer("SequencePassed")
+        return session.answer if is_last else Answer(KeyRefusal.SEQUENCE_PASSED.value)
 
     def _open(self) -> Answer:
         oldest_ms = self.clock_ms - SESSION_IDLE_MS
@@ -141,7 +157,7 @@ class Machine:
         version = 0 if item is None else item.version
         is_missing = command.operation == "renew" and item is None
         if is_missing or command.expected not in (None, version):
-            return Answer("Conflict", version)
+            return Answer(KeyRefusal.CONFLICT.value, version)
         if command.operation == "renew":
             assert item is not None, "see above"
             self.items[key] = item._replace(expires_ms=self._expiry(command.ttl_ms))
@@ -151,12 +167,12 @@ class Machine:
             value = _sum(None if item is None else item.value, value)
             expires_ms = expires_ms if item is None else item.expires_ms
             if value is None:
-                return Answer("NotANumber", version)
+                return Answer(KeyRefusal.NOT_A_NUMBER.value, version)
         if value is None:
             self._store(key, None)
             return Answer()
         if self._grown(key, value) > STATE_CHARS_MAX:
-            return Answer("Full", version)
+            return Answer(KeyRefusal.FULL.value, version)
         self.revision += 1
         self._store(key, Item(value, self.revision, expires_ms))
         return Answer("", self.revision, value if command.operation == "add" else None)

@@ -11,9 +11,13 @@ class Stage(enum.StrEnum):
     """How far a region is."""
 
     CONFIRMED = enum.auto()
+    """The region has carried the request out, and holds no earlier write of any region that has."""
     WORKING = enum.auto()
+    """The region has the request, and `reason` says what it lacks."""
     SILENT = enum.auto()
+    """The region has not reported."""
     TOO_OLD = enum.auto()
+    """The region has a node whose release cannot erase. Upgrade it."""
 
 
 class Confirmation(NamedTuple):

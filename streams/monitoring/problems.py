@@ -41,7 +41,7 @@ class ProblemKind(StrEnum):
     LINK_REFUSED = auto()
     """A peer answers, but one side refuses the link."""
     LINK_STALLED = auto()
-    """A link is open, but its data does not get through."""
+    """A link is open, but reports an error."""
     ADDRESS_DOWN = auto()
     """Warning: One address of a peer does not answer, but another does."""
     PARTITIONS_UNREACHED = auto()
@@ -103,7 +103,8 @@ class ProblemKind(StrEnum):
     CLEAR_TEXT = auto()
     """An encrypted key-space has unencrypted changes."""
     CHANGES_MISPLACED = auto()
-    """Warning: A producer writes changes to the wrong partition."""
+    """A producer writes changes to the wrong partition. That is only a warning while they are
+    passed on in time."""
     REGISTRY_UNAVAILABLE = auto()
     """The Schema Registry of state cannot be used."""
     # The mirror and service logs
@@ -116,7 +117,8 @@ class ProblemKind(StrEnum):
     TOPIC_UNWRITTEN = auto()
     """MirrorMaker's heartbeats or checkpoints cannot be written."""
     RETENTION_RISK = auto()
-    """Warning: Retention may delete records within 6 hours that another region lacks."""
+    """Warning: Retention may delete uncopied records within 6 hours, or the settings of one of
+    DWCP's topics could lose records."""
     SOURCE_DOWN = auto()
     """No broker of a source answers."""
     SOURCE_UNVERIFIED = auto()
@@ -167,7 +169,8 @@ class ProblemKind(StrEnum):
     RESTRICTIONS_UNSHARED = auto()
     """The node cannot make sure that all nodes of its region obey the same restrictions."""
     RESTRICTION_INEFFECTIVE = auto()
-    """Warning: A restriction may not do what you meant."""
+    """Warning: A restriction may not do what you meant, for example because it names an unknown
+    region."""
     MEMORY_HIGH = auto()
     """The node uses 85 % of its memory budget."""
     MEMORY_TIGHT = auto()

@@ -86,15 +86,21 @@ def with_grant(grants: Grants, offered: int, name: str, grant: Grant, *, is_new:
     others = {other: grants[other] for other in grants if other != name}
     held = grants.get(name)
     if held is None and not is_new:
-        raise GrantRefusedError(GrantRefusal.GRANT_ENDED, "it expired or was released: make a new request")
+        raise GrantRefusedError(
+            GrantRefusal.GRANT_ENDED, "it expired or was released: make a new request"
+        )
     if held is not None and (held["to"], held["amount"]) != (grant["to"], grant["amount"]):
-        raise GrantRefusedError(GrantRefusal.CONFLICT, "the request changed after its grant: make a new one")
+        raise GrantRefusedError(
+            GrantRefusal.CONFLICT, "the request changed after its grant: make a new one"
+        )
     if not offered:
         raise GrantRefusedError(GrantRefusal.NO_OFFER, "it offers none")
     if grant["amount"] > (free := balance(others, offered)["free"]):
         raise GrantRefusedError(GrantRefusal.NOT_ENOUGH_FREE, f"{free} of {offered} are free")
     if len(others) >= GRANTS_MAX:
-        raise GrantRefusedError(GrantRefusal.TOO_MANY_GRANTS, f"the offer has {GRANTS_MAX} grants: release some")
+        raise GrantRefusedError(
+            GrantRefusal.TOO_MANY_GRANTS, f"the offer has {GRANTS_MAX} grants: release some"
+        )
     # A late retry must not shorten a lease that the borrower already relies on.
     is_longer = held is None or grant["expires_ms"] > held["expires_ms"]
     return others | {name: grant} if is_longer else grants

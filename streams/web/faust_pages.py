@@ -13,10 +13,10 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from streams.web.server.reasons import GRAPHVIZ
 from streams.web.api.node import ASSIGNMENT, GRAPH, GraphQuery
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
+from streams.web.server.reasons import GRAPHVIZ
 from streams.web.server.statuses import json_error
 
 DRAW_S: Final = 30.0

@@ -9,13 +9,13 @@ from connectors.encryption import Encryption
 from connectors.log import Log
 from schemas.errors import LogError
 from streams import topics
-from streams.web.server.reasons import NO_KEYS
 from streams.cleanup_times import expiry, latest_s
 from streams.security.encryption_keys import destroy_keys, rewrap_keys
 from streams.web.api.erasure import DESTROY_KEYS, REWRAP_KEYS, DestroyBody
 from streams.web.api.fields import Query
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
+from streams.web.server.reasons import NO_KEYS
 from streams.web.server.statuses import json_error
 
 if TYPE_CHECKING:  # a node that only mirrors does not load state

@@ -19,20 +19,25 @@ from streams.web.state.merged_metrics import merged_metrics
 from streams.web.state.table_metrics import table_metrics
 
 _NODE_COUNTERS = {
-    "changes_folded": ("Changes handled", "origin"),
-    "changes_superseded": ("Changes that lost to a newer write which was here first", "origin"),
+    "changes_folded": ("Changes of state that this node has handled", "origin"),
+    "changes_superseded": (
+        "Changes that lost by their timestamps to a write that was here first. Expect some if "
+        "regions write the same fields; otherwise check the clocks",
+        "origin",
+    ),
     "duplicates": ("Duplicate records ignored", "origin"),
     "deadletters": ("Dead letters written", "reason"),
     "contradictions": ("Times that a peer had the same version vector but different state", "peer"),
     "refused_requests": ("HTTP requests refused as unauthorised", "reason"),
-    "refused_connections": ("Turned away", "reason"),
+    "refused_connections": ("Connections to the link port that were refused", "reason"),
 }
 _LINK_COUNTERS = {
-    "units": "Units sent",
+    "units": "Units sent; a unit is a batch of records that a link encodes as one",
     "raw_bytes": "Bytes of units before encoding",
     "encoded_bytes": "Bytes of units after encoding",
     "wire_bytes": "Bytes written to sockets, before TLS",
-    "payload_wire_bytes": "Bytes written to sockets for state, topics and baselines",
+    "payload_wire_bytes": "Bytes written to sockets for state, topics and baselines. A link "
+    "saves its raw bytes plus its copied bytes, less these",
     "copied_bytes": "Bytes of mirrored batches, as their producers compressed them",
     "sessions": "Sessions opened",
     "rewinds": "Units that the peer could not decode and requested again",
@@ -53,13 +58,13 @@ _LINK_GAUGES = {
 _FLOW_COUNTERS = {
     "key_units": "Units that refer to nothing before them",
     "baseline_units": "Units that begin with a baseline",
-    "nacks": "Epochs refused",
+    "nacks": "Times that a receiver could not decode a unit, and asked for a fresh start",
 }
 _ENCODING_COUNTERS = {
-    "units": "units",
-    "raw_bytes": "raw_bytes",
-    "encoded_bytes": "encoded_bytes",
-    "cpu_s": "cpu_seconds",
+    "units": ("units", "Units, by encoding"),
+    "raw_bytes": ("raw_bytes", "Bytes before each encoding"),
+    "encoded_bytes": ("encoded_bytes", "Bytes after each encoding"),
+    "cpu_s": ("cpu_seconds", "CPU time of each encoding"),
 }
 
 
@@ -191,7 +196,7 @@ def _verdict(health: str, problems: Iterable[ProblemRow]) -> Iterator[Metric]:
 
 
 def _modules(modules: dict[str, dict[str, str]]) -> Iterator[Metric]:
-    text = "0 ok, 1 degraded, 2 failed; none: off"
+    text = "0 if a module is ok, 1 if it is degraded, 2 if it has failed; no series if it is off"
     numbers: dict[str, int] = {health: number for number, health in enumerate(STATES)}
     healths = ((name, numbers.get(module["health"])) for name, module in modules.items())
     yield gauge("dwcp_module_health", text, ["module"], healths)
@@ -210,7 +215,8 @@ def _links(links: list[dict[str, Any]]) -> Iterator[Metric]:
         for link in links
     ]
     states = ((link["peer"], link["address"], link["state"] in ("up", "path")) for link in links)
-    yield gauge("dwcp_link_up", "1 while the link is up", labels, states)
+    text = "1 while the link is up. For a node that the peer has named, `address` is NAME/ID"
+    yield gauge("dwcp_link_up", text, labels, states)
     measured = (link for link in links if link.get("rtt_ms") is not None)
     round_trips = ((link["peer"], link["address"], link["rtt_ms"] / 1_000) for link in measured)
     yield gauge("dwcp_link_rtt_seconds", "Round trip", labels, round_trips)
@@ -235,8 +241,7 @@ def _flows(status: dict[str, Any]) -> Iterator[Metric]:
     for name, text in _FLOW_COUNTERS.items():
         counts = _summed((values, flow[name]) for values, flow in flows)
         yield counter(f"dwcp_hde_{name}", text, labels, counts)
-    for name, unit in _ENCODING_COUNTERS.items():
-        text = f"{unit} by encoding"
+    for name, (unit, text) in _ENCODING_COUNTERS.items():
         by_encoding = _summed(
             ([*values, encoding], one[name])
             for values, flow in flows
@@ -247,7 +252,7 @@ def _flows(status: dict[str, Any]) -> Iterator[Metric]:
 
 def _baselines(baselines: dict[str, Any]) -> Iterator[Metric]:
     sizes = _summed(([held["region"]], held["bytes"]) for held in baselines["held"])
-    yield gauge("dwcp_hde_held_bytes", "Baselines held", ["region"], sizes)
+    yield gauge("dwcp_hde_held_bytes", "Size of the baselines held here", ["region"], sizes)
     yield CounterMetricFamily("dwcp_baselines_made", "Baselines made here", baselines["made"])
 
 

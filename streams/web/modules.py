@@ -6,7 +6,6 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from streams.web.server.reasons import MODULE_OFF
 from streams.federation.figures import figures
 from streams.web.api import (
     console,
@@ -26,6 +25,7 @@ from streams.web.api.fields import Query
 from streams.web.api.operation import AnyOperation
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind, dispatcher_of
+from streams.web.server.reasons import MODULE_OFF
 from streams.web.server.statuses import AnsweredError
 
 Json = dict[str, Any]

@@ -8,7 +8,6 @@ from aiohttp import web
 
 from schemas.errors import NotYetError
 from schemas.registry import Record
-from streams.web.server.reasons import NOT_FOUND
 from streams.placement.agent import Placing, checked_graph, delete_graph, write_graph
 from streams.placement.graph import unknown_regions
 from streams.placement.placements import Placements
@@ -17,6 +16,7 @@ from streams.web.api import placements as api
 from streams.web.api.fields import Query
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
+from streams.web.server.reasons import NOT_FOUND
 from streams.web.server.statuses import AnsweredError
 
 

@@ -23,15 +23,18 @@ def _stranded_entries(row: LogStatus) -> int | None:
 
 
 _OF_LOG: Final[dict[str, tuple[str, Callable[[LogStatus], int | None]]]] = {
-    "epoch": ("Rises with each takeover; 0 without failover", lambda row: row["epoch"]),
+    "epoch": ("Rises with each promotion; 0 without failover", lambda row: row["epoch"]),
     "last_index": ("Last index that this region holds", lambda row: row["last_index"]),
     "snapshot_index": ("Index of the newest snapshot; 0 without one", _snapshot_index),
-    "stranded_entries": ("Indexes accepted here that a takeover left behind", _stranded_entries),
+    "stranded_entries": ("Indexes accepted here that a promotion left behind", _stranded_entries),
     "ignored_records": ("Refused records that this node read", lambda row: row["ignored_records"]),
     "troubles": ("Problems that `dwcp status` names", lambda row: len(row["troubles"])),
 }
 _OF_TARGET: Final[dict[str, tuple[str, Callable[[RegionLag], int | None]]]] = {
-    "lag_entries": ("Indexes that a target lacks", lambda lag: lag["lag_entries"]),
+    "lag_entries": (
+        "Indexes that a target lacks; only at the origin",
+        lambda lag: lag["lag_entries"],
+    ),
     "target_last_index": ("Last index that a target holds", lambda lag: lag["last_index"]),
 }
 

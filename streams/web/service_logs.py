@@ -9,7 +9,6 @@ from typing import Any
 from aiohttp import web
 
 from schemas.errors import DwcpError
-from streams.web.server.reasons import NOT_FOUND
 from streams.service_logs.answers import LogRefusal
 from streams.service_logs.errors import LogConflictError, LogGoneError, LogNotFoundError
 from streams.service_logs.io.appends import check_snapshot_size
@@ -22,6 +21,7 @@ from streams.web.api.operation import BYTES
 from streams.web.server.body import BODY_S
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
+from streams.web.server.reasons import NOT_FOUND
 from streams.web.server.statuses import json_error
 
 

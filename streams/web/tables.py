@@ -6,7 +6,6 @@ from typing import Any
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError, NotYetError, TableError
-from streams.web.server.reasons import NOT_FOUND
 from streams.monitoring.problems import name_partitions
 from streams.state.tables.declarations import Table, check_topic
 from streams.state.tables.io.declaring import Declaring
@@ -17,6 +16,7 @@ from streams.web.api.fields import Query
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
 from streams.web.server.forwarding import KNOWN_S, Forwarder
+from streams.web.server.reasons import NOT_FOUND
 from streams.web.server.statuses import AnsweredError
 
 

@@ -36,11 +36,17 @@ class Evidence(enum.StrEnum):
     """Where a rate comes from."""
 
     SATURATION = "saturation"
+    """Data waited for the link for two seconds or more."""
     BURST = "burst"
+    """Traffic filled the link for half a second, and for at least five round trips."""
     PROBE = "probe"
-    STORED = "stored"  # measured before the node started
-    TRAFFIC = "traffic"  # that did not fill the link
-    LIMIT = "limit"  # the configured rate, which the link has been seen to exceed
+    """A probe measured the link."""
+    STORED = "stored"
+    """The node measured the link before its restart."""
+    TRAFFIC = "traffic"
+    """Traffic did not fill the link, so the rate is only a lower bound."""
+    LIMIT = "limit"
+    """The link has been seen to carry all that `link.pacing_mbit_s` allows."""
 
 
 class Capacity(NamedTuple):

@@ -218,6 +218,7 @@ class ServiceView(TypedDict):
 
 class _Findings(TypedDict):
     left_out: list[LeftOutTopic]
+    """Each makes the verdict `at risk`, unless it has `is_copy`."""
     left_out_groups: list[LeftOutGroup]
     unmatched: list[UnmatchedRule]
     vanished_acls: list[VanishedAcl]
@@ -264,6 +265,7 @@ class GroupReadiness(TypedDict):
     home: str
     members_in: list[str]
     is_stray: bool
+    """It consumes at the source without being synced."""
     seen_from: list[str]
     standbys: list[GroupStandby]
 
@@ -291,6 +293,7 @@ class DirectionReadiness(_Regions):
     groups: dict[str, int]
     """How many are `inexact`, `unknown`, `once_stopped` and `exact`."""
     groups_doubt: str
+    """Why groups that are not synced may have gone unnoticed."""
     rights_missing: int | None
     rights_doubt: str
 

@@ -46,10 +46,15 @@ class CatchUpForecast(TypedDict):
     """When a topic will have caught up, and whether retention is faster."""
 
     catch_up: str
+    """If `catch_up_s` is null: `falling behind`, `stalled` or `unknown`."""
     catch_up_s: float | None
+    """The lag, divided by the forecast copy rate less the produce rate. It does not foresee that
+    the topic speeds up when another one finishes."""
     retention_checked: bool
+    """False at the target, in the first 20 s of a lag, and with `dwcp mirror run` alone."""
     retention_loss_s: int | None
-    """Time until retention deletes records that are not mirrored."""
+    """Time until retention deletes records that are not mirrored, by the last two minutes' trend in
+    up to eight partitions per node."""
 
 
 class TopicTraffic(Direction):

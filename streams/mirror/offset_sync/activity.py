@@ -3,6 +3,10 @@
 Kafka announces no commit, so it has to be asked. Only busy groups are asked for often, so that an
 idle mirror pays nothing for it. A group is busy for a while after its offsets or members have
 changed. One that may be running is also busy after new records in its topics.
+
+So the commit of a group that is not busy takes up to 3 s. Many partitions, many groups or a slow
+round trip stretch the period, up to 1.5 s. That is also the period while a node of the home is not
+linked. Without a link, each question takes up to four round trips to the source's Kafka.
 """
 
 import math

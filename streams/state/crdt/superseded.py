@@ -5,6 +5,10 @@ For example, a put from 12:00:01 arrives after one from 12:00:02. In a region th
 other way round, the first is only overwritten, as most writes are sooner or later.
 
 Counters, sets and `concurrent` fields merge their writes, so those are never superseded.
+
+`dwcp_changes_superseded_total` counts a change once, even if several of its fields lose. It leaves
+out duplicates, state transfers, dead letters, changes that an amendment lets win after all, and all
+that a node replays when it takes over a partition.
 """
 
 from typing import Final, NamedTuple

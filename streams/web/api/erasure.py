@@ -49,7 +49,8 @@ DESTROY_KEYS: Final = Operation(
     description="`keys` counts them, or is null without `encryption.keys`. `unread` counts the "
     "keys that the node cannot read. With `erase`, `request` is the id of the stored request, and "
     "`too_old` lists the regions that cannot carry it out. `gone_by_s` is when this region's "
-    "state topics have dropped today's changes, or null if their settings do not tell.",
+    "state topics have dropped today's changes, or null if their settings do not tell. "
+    "A node that only mirrors stores no request.",
     body=DestroyBody,
     example={"subject": "patients/17"},
 )
@@ -57,6 +58,13 @@ FIND_REMAINS: Final = Operation(
     "GET",
     "/keys/remains",
     "Search all regions for readable data of a subject",
+    description="`readable` lists what was found, and `unsearched` where the node could not look. "
+    "`stored_keys` and `unsearched_keys` say the same of the subject's encryption keys, destroyed "
+    "or not. A row's `gone_by_s` is when Kafka removes its records; if that is null, `no_date` "
+    "says why. With `request`, the route first waits for the confirmations, and at least 10 s for "
+    "its own region. The answer then has a `token` that covers this region's deletes, and "
+    "`regions`. Each of those has a `stage`, a `reason`, and the `consensus_keys` and `locks` "
+    "that it has deleted so far. A key with a lease counts as a lock.",
     query=RemainsQuery,
     answers={
         200: Answer(

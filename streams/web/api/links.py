@@ -185,6 +185,8 @@ FORECASTS: Final = Operation(
     "GET",
     "/forecasts",
     "What each link of this node can carry in the next seconds",
+    description="A measurement expires after ten minutes, or when the link carries 50 % more. A "
+    "link that is down or idle is `unknown`, and keeps its last `horizons` with a lower end of 0.",
     shows=Shown.NOTHING,
     answers={200: Answer(Forecasts)},
 )

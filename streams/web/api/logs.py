@@ -121,15 +121,25 @@ class AppendRequest(Body, extra="forbid"):
     """An append. One without entries opts in to failover, or names targets."""
 
     entries: Items[NewLogEntry] | None = None
+    """Their indexes are consecutive. A log may begin at any index"""
     regions: Items[str] | None = None
+    """Targets, which get the whole log until they are evicted. Default: those named before, or else
+    all"""
     wait: Quorum = "none"
+    """How many targets must confirm. The origin does not count, so a `majority` of two is both"""
     wait_s: _WriteWait = WAIT_S
+    """How long to wait for them. After `NotYet`, repeat the append to wait on"""
     leader_term: Whole = Field(default_factory=int)
-    """By default the term of the last entry"""
+    """The writer's term; by default that of the last entry"""
     previous_term: Whole | None = None
+    """Raft's `prevLogTerm`"""
     previous_index: Whole | None = None
+    """With failover: the entry before the first, or 0. Indexes may then have gaps"""
     failover: bool = False
+    """Opt the log in to failover"""
     epoch: Whole | None = None
+    """With failover: refuse any other epoch. This stops a writer that slept through a promotion and
+    a failback"""
     committed: bool = False
     """Refuse entries that would replace a stored one, even in a later term"""
 
@@ -207,6 +217,10 @@ READ_LOG: Final = Operation(
     "GET",
     _LOG,
     "Entries of a service's log; data is base64",
+    description="Continue at the answer's `next_index`. If a page's `previous_checksum` differs "
+    "from the `next_checksum` of the page before, entries were overwritten, so read again from an "
+    "earlier index. Without failover, the same name in two regions makes two logs, and `origin` "
+    "chooses one.",
     query=EntriesQuery,
     answers={
         200: Answer(answers.LogPage),
@@ -222,6 +236,7 @@ APPEND_TO_LOG: Final = Operation(
     "POST",
     _LOG,
     "Append entries, and wait for none, one, a majority or all of the target regions",
+    description="A dry run does not check whether the entries fit the log.",
     body=AppendRequest,
     example={
         "entries": [{"term": 1, "index": 1, "data": "aGk="}],
@@ -255,6 +270,9 @@ STORE_SNAPSHOT: Final = Operation(
     "PUT",
     f"{_LOG}/snapshot",
     "Store a snapshot of up to 1 GiB in a log with failover",
+    description="Upload it with its `sha256`, and without `Content-Encoding` or `Content-Range`. "
+    "After `NotYet`, repeat the upload to wait on. A snapshot beyond the last entry replaces all "
+    "earlier entries, which bridges a compaction during an outage.",
     query=UploadQuery,
     headers=UploadHeaders,
     body=STREAMED,
@@ -267,7 +285,7 @@ PROMOTE_LOG: Final = Operation(
     f"{_LOG}/promote",
     "Make this region the origin of a log with failover",
     description="With `discard_empty_snapshot` in the body, go back to the entries that an empty "
-    "snapshot has replaced",
+    "snapshot has replaced.",
     body=PromoteLogRequest,
     is_body_optional=True,
     example={"force": False},

@@ -63,6 +63,9 @@ GRANT: Final = Operation(
     "POST",
     "/federation/grant",
     "Grant a request from a region's offer, or renew the grant",
+    description="Offers and requests are the entities `offers/REGION/KIND` and `requests/ID`. Put "
+    "them with the fields `region`, `kind` and `amount`. An offer's amount includes what is "
+    "granted. The entity `grants/REGION/KIND` shows the account.",
     body=GrantBody,
     example={"id": "5f2c81aa", "region": "us-east", "ttl_s": 3600},
     answers={

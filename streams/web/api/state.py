@@ -7,6 +7,7 @@ from pydantic import BeforeValidator, Field, WithJsonSchema
 from typing_extensions import TypedDict
 
 from schemas.errors import InvalidChangeError, LogError
+from streams.state.live.positions import PositionExpiredError
 from streams.web.api.common import EndMarker, Error, ListHeaders, WatchHeaders
 from streams.web.api.fields import Headers, Internal, LenientFlag, Query, Repeated, Seconds
 from streams.web.api.operation import LINES, Answer, Answerer, Operation, Shown, Urgency, refusal
@@ -249,6 +250,9 @@ READ_ENTITY: Final = Operation(
     "GET",
     r"/state/{entity:[\s\S]+}",
     "One entity and its version",
+    description="Conditions follow RFC 9110: `If-Match` is checked first, and a weak tag never "
+    "matches it. The ETag does not cover `versions`, so with those only `If-None-Match: *` gives "
+    "304. An absent entity gets 404 under any condition.",
     query=EntityQuery,
     headers=EntityHeaders,
     answers={
@@ -288,6 +292,13 @@ WATCH_ENTITIES: Final = Operation(
     "GET",
     "/watch",
     "Entities as they change, one JSON object per line, for as long as you read",
+    description="With `from`, a position expires if `dwcp.merged` loses records, or if the watch "
+    "has not caught up for 90 % of `delete.retention.ms`. While that topic cannot be filled, the "
+    "watch stays open, and progress lines give the cause as `trouble`. Without `Dwcp-Holds`, a "
+    "resumed watch makes all others wait at a node that has over 32. With `Dwcp-Progress: true`, "
+    'the line `{"elapsed_s": 12, "current_for_s": 5}` confirms that your copy is current until '
+    "17 s after the watch began. A watch without `from` ends at a rebalance, when it misses its "
+    "staleness bound, or when the read token of a region with several nodes is replaced.",
     query=WatchQuery,
     headers=EntityWatchHeaders,
     answers={
@@ -301,7 +312,10 @@ WATCH_ENTITIES: Final = Operation(
             headers=_FILTERED,
         ),
         404: refusal("`ModuleOff`: `from` needs `state.merged_topic`"),
-        410: refusal("`PositionExpired`: discard what you hold, and watch from `start`"),
+        410: refusal(
+            "`PositionExpired`: discard what you hold, and watch from `start`",
+            raised=PositionExpiredError,
+        ),
         503: refusal("Such as `NotYet`, `PartitionNotHeld` or `TooManyWatchers`", raised=LogError),
     },
     urgency=Urgency.WAITING,

@@ -29,10 +29,14 @@ def mirror_metrics(region: str, rows: Sequence[Row]) -> Iterator[Metric]:
     yield from _state_and_lag("dwcp_mirror_source", "peer", "to", outgoing)
 
     labels = ["origin", "topic"]
-    records = CounterMetricFamily("dwcp_mirror_records", "Records copied", labels=labels)
+    records = CounterMetricFamily(
+        "dwcp_mirror_records", "Records copied to this region", labels=labels
+    )
     text = "Bytes of the copied record batches, as their producers compressed them"
     size = CounterMetricFamily("dwcp_mirror_bytes", text, labels=labels)
-    text = "Time from a record's timestamp to its commit in the mirror topic"
+    text = (
+        "Time from a record's timestamp to its commit in the mirror topic, at the middle of a batch"
+    )
     latency = SummaryMetricFamily("dwcp_mirror_replication_latency_seconds", text, labels=labels)
     text = "1 for each reason why a running mirror may differ from its source"
     warnings = GaugeMetricFamily("dwcp_mirror_warning", text, labels=[*labels, "cause"])
@@ -85,13 +89,14 @@ def drill_metrics(drills: Sequence[Row]) -> Iterator[Metric]:
 
 def _state_and_lag(prefix: str, label: str, key: str, rows: Sequence[Row]) -> Iterator[Metric]:
     labels = [label, "topic"]
-    text = "1 for the worst state among this node's partitions of a topic"
+    side = "at the source" if key == "to" else "at the target"
+    text = f"1 for the worst state among this node's partitions of a topic, {side}"
     state = GaugeMetricFamily(f"{prefix}_state", text, labels=[*labels, "state"])
     for row in rows:
         state.add_metric([row[key], row["topic"], row["state"]], 1)
     yield state
     for field, (name, text) in _GAUGES.items():
-        gauge = GaugeMetricFamily(f"{prefix}_{name}", text, labels=labels)
+        gauge = GaugeMetricFamily(f"{prefix}_{name}", f"{text}, {side}", labels=labels)
         for row in rows:
             if row.get(field) is not None:
                 gauge.add_metric([row[key], row["topic"]], row[field])

@@ -8,8 +8,8 @@ from typing import Any, Final
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
-from streams.web.server.reasons import BAD_BODY, BODY_TOO_SLOW, BODY_TOO_LARGE
 from streams.web.api.operation import BodyLimit
+from streams.web.server.reasons import BAD_BODY, BODY_TOO_LARGE, BODY_TOO_SLOW
 from streams.web.server.statuses import BodyError
 
 BODY_S: Final = 30.0

@@ -10,12 +10,12 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from schemas.partitioning import key_space_of
-from streams.web.server.reasons import TOO_MANY_REQUESTS
 from streams.web.api.operation import (
     Permission,
     Queue,
 )
 from streams.web.server.call import REGION, Call
+from streams.web.server.reasons import TOO_MANY_REQUESTS
 from streams.web.server.statuses import TryLaterError
 
 SMALL_WRITES_MAX: Final = 256  # they share commits, so places per commit time are their rate

@@ -7,12 +7,12 @@ from typing import Protocol
 from schemas.errors import LogUnavailableError
 from schemas.partitioning import key_space_of
 from streams import topics
-from streams.web.server.reasons import RESIDENCY
 from streams.federation.io.membership import Membership
 from streams.security.gate import Content, Entities, Mention, State, Topic
 from streams.security.io.lease import LEASE_S
 from streams.web.api.operation import Shown
 from streams.web.server.call import REGION, Call
+from streams.web.server.reasons import RESIDENCY
 from streams.web.server.statuses import AnsweredError
 
 

@@ -14,10 +14,9 @@ from typing import Final
 
 import structlog
 from aiohttp import web
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import Metric
 
 from schemas.addresses import join_address
-from streams.web.server.reasons import TOO_MANY_CONNECTIONS
 from streams.web.api.operation import (
     Urgency,
 )
@@ -25,7 +24,9 @@ from streams.web.server.admission import WAITING_MAX, WAITING_S, Admission
 from streams.web.server.call import Call
 from streams.web.server.connection import Connection
 from streams.web.server.file_limit import Capacity, raise_file_limit
+from streams.web.server.reasons import TOO_MANY_CONNECTIONS
 from streams.web.server.statuses import CLIENT_CLOSED, AnsweredError, TryLaterError
+from streams.web.server.traffic import connection_metrics
 from transport.aio.listening import ACCEPTS_PER_TURN, Listening
 
 log = structlog.get_logger(__name__)
@@ -110,20 +111,15 @@ class BoundedSite(web.BaseSite):
             raise TryLaterError(*TOO_MANY_CONNECTIONS, text)
 
     def metrics(self) -> Iterator[Metric]:
-        """Yield how many connections are open, allowed and refused."""
+        """Return how many connections are open, allowed and refused."""
         admitted_count = sum(connection.is_admitted for connection in self._connections.values())
-        opened = GaugeMetricFamily("dwcp_http_connections", "Open connections", labels=["state"])
-        opened.add_metric(["admitted"], admitted_count)
-        opened.add_metric(["waiting"], len(self._connections) - admitted_count)
-        yield opened
-        most = self.admission.capacity.admitted
-        yield GaugeMetricFamily("dwcp_http_connections_max", "Limit of admitted connections", most)
-        refused = CounterMetricFamily(
-            "dwcp_http_connections_refused", "Connections that found no room", labels=["reason"]
+        return connection_metrics(
+            admitted=admitted_count,
+            waiting=len(self._connections) - admitted_count,
+            admitted_max=self.admission.capacity.admitted,
+            full=self._refused_count,
+            crowded_out=self.admission.crowded_out_count,
         )
-        refused.add_metric(["full"], self._refused_count)
-        refused.add_metric(["crowded_out"], self.admission.crowded_out_count)
-        yield refused
 
     async def _drain(self) -> None:
         """Refuse other nodes' writes until they cease, before the runner closes idle connections.

@@ -16,10 +16,10 @@ from schemas.errors import (
     LogError,
     PreconditionFailedError,
 )
-from streams.web.server.reasons import CERTIFICATE_LAPSED
 from streams.web.api.operation import (
     AnyOperation,
 )
+from streams.web.server.reasons import CERTIFICATE_LAPSED
 
 CLIENT_CLOSED: Final = 499  # as nginx logs it; nobody receives it
 _CLIENT_ERRORS: Final = {

@@ -6,7 +6,14 @@ from collections.abc import Iterator, Mapping
 from itertools import accumulate
 from typing import Final
 
-from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+)
+
+from streams.web.metric_families import counter, gauge
 
 _BUCKETS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 30.0)
 
@@ -30,11 +37,15 @@ class OperationCounts:
 def operation_metrics(operations: Mapping[str, OperationCounts]) -> Iterator[Metric]:
     """Yield the rate, errors and latency of the operations that have been called."""
     requests = CounterMetricFamily(
-        "dwcp_http_requests", "HTTP requests that have ended", labels=["operation", "status"]
+        "dwcp_http_requests",
+        "HTTP requests that have ended, by route or `other`. A forwarded one counts at both nodes. "
+        "The status 499 means that the client left before its answer",
+        labels=["operation", "status"],
     )
     durations = HistogramMetricFamily(
         "dwcp_http_request_duration_seconds",
-        "Time until an answer begins, without watches and long polls",
+        "Time until an answer begins, including the wait for its turn. It leaves out watches, "
+        "and waits for a key, a lock or a service log",
         labels=["operation"],
     )
     bounds = [*map(str, _BUCKETS_S), "+Inf"]
@@ -46,3 +57,20 @@ def operation_metrics(operations: Mapping[str, OperationCounts]) -> Iterator[Met
             durations.add_metric([name], buckets, counts.total_s)
     yield requests
     yield durations
+
+
+def connection_metrics(
+    *, admitted: int, waiting: int, admitted_max: int, full: int, crowded_out: int
+) -> Iterator[Metric]:
+    """Yield how many connections are open, allowed and refused."""
+    text = "Open connections: `admitted`, or `waiting` to be authenticated or for room"
+    states = (("admitted", admitted), ("waiting", waiting))
+    yield gauge("dwcp_http_connections", text, ["state"], states)
+    text = "Limit of admitted connections"
+    yield GaugeMetricFamily("dwcp_http_connections_max", text, admitted_max)
+    text = (
+        "Connections that found no room: `full` got `TooManyConnections`, and `crowded_out` were "
+        "closed because too many were waiting"
+    )
+    reasons = (("full", full), ("crowded_out", crowded_out))
+    yield counter("dwcp_http_connections_refused", text, ["reason"], reasons)

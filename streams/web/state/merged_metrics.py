@@ -10,7 +10,9 @@ def merged_metrics(status: dict[str, Any] | None) -> Iterator[Metric]:
     """Yield the metrics of the topic's status; there are none while it is off."""
     if status is None:
         return
-    yield CounterMetricFamily("dwcp_merged_records", "Records written", status["written"])
+    yield CounterMetricFamily(
+        "dwcp_merged_records", "Records written to dwcp.merged", status["written"]
+    )
     yield GaugeMetricFamily(
         "dwcp_merged_waiting_partitions",
         "Partitions that this node holds and does not publish now",

@@ -13,12 +13,16 @@ _LABELS = ["table"]
 def table_metrics(tables: Sequence[TableStatus]) -> Iterator[Metric]:
     """Yield the metrics of a node's share of each table. An unknown figure has no series."""
     stages = ((one["topic"], stage, one["stage"] == stage) for one in tables for stage in Stage)
-    yield gauge("dwcp_table_stage", "1 for what this node does", [*_LABELS, "stage"], stages)
+    text = (
+        "1 for what this node does: `starting`, `refused`, `loading`, or `reading` if the table is "
+        "read-only or the region lacks its topic"
+    )
+    yield gauge("dwcp_table_stage", text, [*_LABELS, "stage"], stages)
     troubles = ((one["topic"], len(one["troubles"])) for one in tables)
     yield gauge("dwcp_table_troubles", "Troubles that `dwcp status` shows", _LABELS, troubles)
     letters = ((one["topic"], one["dead_letters"]) for one in tables)
     yield counter("dwcp_table_dead_letters", "Records that could not be read", _LABELS, letters)
-    text = "The region's dead letters that were not replayed"
+    text = "The region's dead letters that were not replayed, up to 100,000; take the maximum"
     open_letters = ((one["topic"], one.get("open_letters")) for one in tables)
     yield gauge("dwcp_table_open_letters", text, _LABELS, open_letters)
     text = "Records that were skipped as copies of the output's"
@@ -45,6 +49,6 @@ def _outputs(tables: Sequence[TableStatus]) -> Iterator[Metric]:
     left_out = ((topic, output["left_out"]) for topic, output in outputs.items())
     yield gauge("dwcp_table_left_out_rows", "Rows that cannot be published", _LABELS, left_out)
     written = ((topic, output["written"]) for topic, output in outputs.items())
-    yield counter("dwcp_table_output_records", "Records written", _LABELS, written)
+    yield counter("dwcp_table_output_records", "Records written to the output", _LABELS, written)
     rows = ((one["topic"], published_rows(one)) for one in tables)
     yield gauge("dwcp_table_rows", "Rows in this node's partitions of the output", _LABELS, rows)
