@@ -15,7 +15,10 @@ def for_partition(error: _E, tp: tuple[str, int]) -> _E:
 
 
 class NoTransactionsError(LogError):
-    """A cluster has no transactions, or none that fence safely."""
+    """A cluster has no transactions, or none that fence safely.
+
+    A mirror rule with `--no-transactions` needs none.
+    """
 
     is_retryable = False
 

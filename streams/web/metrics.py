@@ -21,8 +21,10 @@ from streams.web.state.table_metrics import table_metrics
 _NODE_COUNTERS = {
     "changes_folded": ("Changes of state that this node has handled", "origin"),
     "changes_superseded": (
-        "Changes that lost by their timestamps to a write that was here first. Expect some if "
-        "regions write the same fields; otherwise check the clocks",
+        (
+            "Changes that lost by their timestamps to a write that was here first. Expect some if "
+            "regions write the same fields; otherwise check the clocks"
+        ),
         "origin",
     ),
     "duplicates": ("Duplicate records ignored", "origin"),

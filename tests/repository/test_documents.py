@@ -4,24 +4,15 @@ import contextlib
 import importlib.util
 import re
 import shlex
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 import click
 import pytest
 import yaml
-from pydantic import BaseModel
 
 from dwcp.cli import _COMMANDS, main
-from dwcp.config.access import SecretConfig
-from dwcp.config.kafka_client import StoreConfig
-from dwcp.config.novacron import original_table
-from dwcp.config.region import RegionConfig, load_config
-from schemas.access_errors import TlsError
-from streams.mirror.model.copy_status import STATES
-from streams.mirror.model.problems import Cause
-from streams.mirror.model.readiness_rows import Verdict
+from dwcp.config.region import load_config
 from tests.harness.markdown import code_lines, fenced, inline_code, invocations
 from tests.harness.reference.commands import all_commands
 from tests.harness.repository import ROOT, committed_files, name_of
@@ -190,58 +181,6 @@ def test_every_command_of_the_overview_can_be_loaded_and_says_the_same(name: str
     assert command.help
 
 
-SHAPES: Final = {SecretConfig: "a secret", StoreConfig: "a store"}
-
-
-def settings(model: type[BaseModel], prefix: str = "", listed=None) -> Iterator[str]:
-    """Yield the table's rows. A section that extends an earlier one lists only what differs."""
-    listed = {} if listed is None else listed
-    base = next(
-        (kind for kind in listed if issubclass(model, kind) or issubclass(kind, model)), None
-    )
-    if base:
-        yield f"| `{prefix}*` | | as `{listed[base]}*` |"
-    listed.setdefault(model, prefix)
-    for name, field in model.model_fields.items():
-        kind = field.annotation
-        if base and repr(base.model_fields.get(name)) == repr(field):
-            continue
-        if kind in SHAPES:
-            yield f"| `{prefix}{name}` | | {SHAPES[kind]} |"
-        elif isinstance(kind, type) and issubclass(kind, BaseModel):
-            yield from settings(kind, f"{prefix}{name}.", listed)
-        else:
-            default = "" if field.default in (None, "", (), [], {}) else f"`{field.default}` "
-            default = "required " if field.is_required() else default
-            yield f"| `{prefix}{name}` | {default}| {field.description} |"
-
-
-@pytest.mark.parametrize(
-    ("page", "names"),
-    [
-        ("mirror.md", [*STATES]),
-        ("rare-cases/mirror.md", [*Cause]),
-        ("failover.md", [*Verdict]),
-        (
-            "reference/status.md",
-            [error.__name__.removesuffix("Error") for error in TlsError.__subclasses__()],
-        ),
-    ],
-)
-def test_states_causes_and_verdicts_are_explained(page, names):
-    assert set(names) <= set(inline_code((ROOT / "docs" / page).read_text()))
-
-
-def test_errors_that_routes_name_are_listed_with_their_status():
-    source = "".join(path.read_text() for path in (ROOT / "streams/web").rglob("*.py"))
-    answered = set(re.findall(r'\(\s*([45]\d\d), "(\w+)"', source))
-    page = (ROOT / "docs/reference/http.md").read_text()
-    rows = re.findall(r"^\| (\d+) \|(.+?)\|", page, re.MULTILINE)
-
-    assert len(answered) > 10
-    assert answered <= {(status, name) for status, cell in rows for name in inline_code(cell)}
-
-
 def test_pages_that_the_source_names_exist():
     suffixes = (".py", ".js", ".css", ".yaml", ".service", ".txt")
     texts = [path.read_text() for path in committed_files() if path.suffix in suffixes]
@@ -249,12 +188,3 @@ def test_pages_that_the_source_names_exist():
 
     assert len(pages) > 10
     assert [page for page in pages if not leads_somewhere(ROOT / "README.md", page)] == []
-
-
-def test_the_table_of_settings_is_the_configuration_s_own() -> None:
-    document = (ROOT / "docs/reference/configuration.md").read_text()
-    _, _, table = document.partition("| setting | default | meaning |")
-    rows = [line for line in table.splitlines() if line.startswith("| `")]
-
-    assert rows == list(settings(RegionConfig))
-    assert original_table() in document

@@ -2,7 +2,6 @@
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -192,11 +191,6 @@ def test_many_problems_of_one_kind_hide_no_other():
 def test_the_console_does_not_take_an_older_node_for_healthy():
     views = [{"problems": []}, {"region": "us", "node": "us-1"}]
     assert [joint_verdict(views[:count])["health"] for count in (1, 2)] == ["ok", "unknown"]
-
-
-def test_the_manual_lists_every_kind():
-    manual = (Path(__file__).parents[2] / "docs/reference/status.md").read_text()
-    assert {kind for kind in ProblemKind if f"`{kind}`" not in manual} <= {ProblemKind.OTHER}
 
 
 @pytest.mark.parametrize("delay_s", [0, 5, 48, 1_000])

@@ -9,9 +9,8 @@ from click.testing import CliRunner
 
 import streams.worker.app  # noqa: F401 - importing Faust starts a process, which no unit test may do
 from dwcp.cli import main
-from dwcp.config.limits import LIMITS, limits_table
+from dwcp.config.limits import LIMITS
 from dwcp.config.region import load_config
-from tests.harness.repository import ROOT
 from transport.frame import PAYLOAD_BYTES_MAX
 
 
@@ -20,10 +19,14 @@ def test_a_limit_is_a_number_that_the_code_enforces(name: str) -> None:
     assert LIMITS[name].value > 0
 
 
-def test_the_table_of_limits_is_the_code_s_own() -> None:
-    document = (ROOT / "docs/reference/limits.md").read_text()
+def test_a_limit_written_as_a_setting_is_refused_as_fixed(tmp_path: Path) -> None:
+    path = tmp_path / "region.yaml"
+    path.write_text("region: eu-west\nmirror: {batch_bytes: 1000}\n")
 
-    assert limits_table() in document
+    result = CliRunner().invoke(main, ["config", "check", str(path)])
+
+    assert result.exit_code == 3
+    assert "mirror.batch_bytes = 1000: this is a fixed limit" in result.output
 
 
 def test_config_show_prints_settings_and_limits(tmp_path: Path) -> None:

@@ -13,10 +13,15 @@ class TableState(enum.StrEnum):
     """How a table is doing in a region."""
 
     UP = "up"
+    """It works on every node."""
     STARTING = "starting"
-    UNKNOWN = "unknown"  # some partition is in no node's answer
+    """A node has not begun to work on it yet."""
+    UNKNOWN = "unknown"
+    """No node reports on some of its partitions."""
     TROUBLE = "trouble"
+    """Something holds it up, and the list says what."""
     REFUSED = "refused"
+    """The topic cannot be a table."""
 
 
 class TableRow(TypedDict):

@@ -1,7 +1,7 @@
 """Markdown from the plain text of docstrings, descriptions and help."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 
 def prose(text: str) -> str:
@@ -15,6 +15,11 @@ def table(headings: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
     heading_cells = list(headings)
     rule = "|---" * len(heading_cells) + "|"
     return "\n".join([_row(heading_cells), rule, *map(_row, rows)])
+
+
+def meanings_table(subject: str, meanings: Mapping[str, str], heading: str = "meaning") -> str:
+    """Return a table of names, and of what each means."""
+    return table((subject, heading), ((f"`{name}`", text) for name, text in meanings.items()))
 
 
 def _row(cells: Iterable[str]) -> str:
