@@ -61,7 +61,8 @@ FIND_REMAINS: Final = Operation(
     description="`readable` lists what was found, and `unsearched` where the node could not look. "
     "`stored_keys` and `unsearched_keys` say the same of the subject's encryption keys, destroyed "
     "or not. A row's `gone_by_s` is when Kafka removes its records; if that is null, `no_date` "
-    "says why. With `request`, the route first waits for the confirmations, and at least 10 s for "
+    "says why.\n\n"
+    "With `request`, the route first waits for the confirmations, and at least 10 s for "
     "its own region. The answer then has a `token` that covers this region's deletes, and "
     "`regions`. Each of those has a `stage`, a `reason`, and the `consensus_keys` and `locks` "
     "that it has deleted so far. A key with a lease counts as a lock.",

@@ -294,11 +294,13 @@ WATCH_ENTITIES: Final = Operation(
     "Entities as they change, one JSON object per line, for as long as you read",
     description="With `from`, a position expires if `dwcp.merged` loses records, or if the watch "
     "has not caught up for 90 % of `delete.retention.ms`. While that topic cannot be filled, the "
-    "watch stays open, and progress lines give the cause as `trouble`. Without `Dwcp-Holds`, a "
-    "resumed watch makes all others wait at a node that has over 32. With `Dwcp-Progress: true`, "
-    'the line `{"elapsed_s": 12, "current_for_s": 5}` confirms that your copy is current until '
-    "17 s after the watch began. A watch without `from` ends at a rebalance, when it misses its "
-    "staleness bound, or when the read token of a region with several nodes is replaced.",
+    "watch stays open, and progress lines give the cause as `trouble`.\n\n"
+    "Resume with `Dwcp-Holds`. Otherwise a node with over 32 watches makes them all wait while it "
+    "rereads the topic.\n\n"
+    'With `Dwcp-Progress: true`, the line `{"elapsed_s": 12, "current_for_s": 5}` confirms that '
+    "your copy is current until 17 s after the watch began.\n\n"
+    "A watch without `from` ends at a rebalance, or when it misses its staleness bound. In a "
+    "region of several nodes, it also ends when their read token is replaced.",
     query=WatchQuery,
     headers=EntityWatchHeaders,
     answers={

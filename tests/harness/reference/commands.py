@@ -102,7 +102,7 @@ def _option_blocks(options):
     for title, shared in sets.items():
         if set(shared) <= set(options):
             options = [option for option in options if option not in shared]
-            links.append(_link(title.lower(), title))
+            links.append(_link(title, title))
     if options:
         yield _option_table(options)
     if links:

@@ -111,9 +111,10 @@ def _routes():
 
 def _route_notes():
     described = (operation for operation in _published() if operation.description)
-    return "\n\n".join(
-        f"### {operation.name}\n\n{prose(operation.description)}" for operation in described
-    )
+    blocks = []
+    for operation in described:
+        blocks += [f"### {operation.name}", *map(prose, operation.description.split("\n\n"))]
+    return "\n\n".join(blocks)
 
 
 PARTS = {
