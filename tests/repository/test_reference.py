@@ -12,7 +12,8 @@ from tests.harness.reference.commands import PARTS
 from tests.harness.reference.http import error_rows
 from tests.harness.reference.limits import amount
 from tests.harness.reference.status import metric_families
-from tests.harness.repository import ROOT, python_files, text_of
+from tests.harness.repository import python_files, text_of
+from tests.harness.surface.recorded import FOLDER, load_surface
 
 PAGE = "Before\n<!-- generated: sizes -->\nstale\n<!-- end generated -->\nafter\n"
 
@@ -87,8 +88,8 @@ def test_errors_that_routes_name_are_listed_with_their_status():
 
 
 def test_metrics_that_releases_had_are_listed():
-    surfaces = "".join(map(text_of, (ROOT / "tests/harness/surface/releases").glob("*.txt")))
-    released = set(re.findall(r"^metric (dwcp_\w+) \(", surfaces, re.MULTILINE))
+    entries = "\n".join(entry for path in FOLDER.glob("*.txt") for entry in load_surface(path.stem))
+    released = set(re.findall(r"^metric (dwcp_\w+) \(", entries, re.MULTILINE))
 
     assert len(released) > 50
     assert released <= {family.name for family in metric_families()}
