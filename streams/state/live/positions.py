@@ -27,7 +27,7 @@ _REBUILD: Final = f"discard what you hold and watch from {START!r}"
 
 
 class PositionExpiredError(DwcpError):
-    """A watch from this position could miss changes. Clear your copy, and watch `from=start`."""
+    """A watch from this position could miss changes."""
 
     def __init__(self, cause: str) -> None:
         super().__init__(f"{cause}: {_REBUILD}")

@@ -7,7 +7,6 @@ from pydantic import BeforeValidator, Field, WithJsonSchema
 from typing_extensions import TypedDict
 
 from schemas.errors import InvalidChangeError, LogError
-from streams.state.live.positions import PositionExpiredError
 from streams.web.api.common import EndMarker, Error, ListHeaders, WatchHeaders
 from streams.web.api.fields import Headers, Internal, LenientFlag, Query, Repeated, Seconds
 from streams.web.api.operation import LINES, Answer, Answerer, Operation, Shown, Urgency, refusal
@@ -314,10 +313,7 @@ WATCH_ENTITIES: Final = Operation(
             headers=_FILTERED,
         ),
         404: refusal("`ModuleOff`: `from` needs `state.merged_topic`"),
-        410: refusal(
-            "`PositionExpired`: discard what you hold, and watch from `start`",
-            raised=PositionExpiredError,
-        ),
+        410: refusal("`PositionExpired`: discard what you hold, and watch from `start`"),
         503: refusal("Such as `NotYet`, `PartitionNotHeld` or `TooManyWatchers`", raised=LogError),
     },
     urgency=Urgency.WAITING,

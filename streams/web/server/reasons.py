@@ -1,4 +1,4 @@
-"""The reasons with which the web server refuses a request, where no error class has them."""
+"""The reasons with which the web server refuses a request, each with its status."""
 
 from typing import Final, NamedTuple
 
@@ -22,6 +22,8 @@ MODULE_OFF: Final = StatusReason(404, "ModuleOff")
 """The route's module is off at this node."""
 BODY_TOO_SLOW: Final = StatusReason(408, "BodyTooSlow")
 """The body took over 30 s."""
+POSITION_EXPIRED: Final = StatusReason(410, "PositionExpired")
+"""A watch from this position could miss changes. Clear your copy, and watch `from=start`."""
 BODY_TOO_LARGE: Final = StatusReason(413, "BodyTooLarge")
 """The body is over its limit."""
 TOO_MANY_REQUESTS: Final = StatusReason(429, "TooManyRequests")

@@ -8,7 +8,7 @@ from aiohttp import web
 from connectors.producer import StateProducer
 from schemas.errors import InvalidChangeError
 from streams.state.live.plain_watches import PlainWatches
-from streams.state.live.positions import FROM
+from streams.state.live.positions import FROM, PositionExpiredError
 from streams.state.live.resumable import ResumableWatches
 from streams.state.partitions.manager import PartitionManager
 from streams.state.queries.filters import Filter
@@ -20,7 +20,7 @@ from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
 from streams.web.server.forwarding import FILTERED, Forwarder
 from streams.web.server.lines import send_lines, wants_progress
-from streams.web.server.reasons import MODULE_OFF
+from streams.web.server.reasons import MODULE_OFF, POSITION_EXPIRED
 from streams.web.server.statuses import json_error
 from streams.web.state.listing import Listing
 from streams.web.state.reading import Holders, RegionReader
@@ -81,9 +81,12 @@ class StateRoutes:
             text = f"`{FROM}` needs dwcp.merged: set `state.merged_topic: true` on all nodes"
             return json_error(*MODULE_OFF, text)
         with self.resumable.serving():
-            chunks = await self.resumable.open(
-                start, wanted, call.headers.held_ids(), is_frequent=wants_progress(call)
-            )
+            try:
+                chunks = await self.resumable.open(
+                    start, wanted, call.headers.held_ids(), is_frequent=wants_progress(call)
+                )
+            except PositionExpiredError as error:
+                return json_error(*POSITION_EXPIRED, str(error))
             return await send_lines(call, chunks, {FILTERED: "true"})
 
     async def _watch_owners(

@@ -6,7 +6,6 @@ from streams.erasure.confirmations import Stage
 from streams.resources.account import GrantRefusal, GrantRefusedError, NotAPartyError
 from streams.service_logs import errors as log_errors
 from streams.state.live.plain_watches import TooManyWatchersError
-from streams.state.live.positions import PositionExpiredError
 from streams.web.api.keys import WRITE_KEY, KeyRefusedError
 from streams.web.api.logs import AppendRequest
 from streams.web.api.operation import all_operations
@@ -43,7 +42,6 @@ _DECLARED_ERRORS = (
     errors.MoveError,
     errors.TaskGraphError,
     NotAPartyError,
-    PositionExpiredError,
 )
 
 
