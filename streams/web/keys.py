@@ -15,6 +15,7 @@ from streams.web.api.erasure import DESTROY_KEYS, REWRAP_KEYS, DestroyBody
 from streams.web.api.fields import Query
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
+from streams.web.server.reasons import NO_KEYS
 from streams.web.server.statuses import json_error
 
 if TYPE_CHECKING:  # a node that only mirrors does not load state
@@ -41,7 +42,7 @@ def add_routes(
 
     async def rewrap(_: Call) -> dict[str, int] | web.Response:
         if encryption is None:
-            return json_error(400, "NoKeys", "this node has no master key: set encryption.keys")
+            return json_error(*NO_KEYS, "this node has no master key: set encryption.keys")
         return {"keys": await rewrap_keys(log_, encryption), "unread": encryption.read_again()}
 
     bind(app, DESTROY_KEYS, destroy)

@@ -16,6 +16,7 @@ from streams.web.api import placements as api
 from streams.web.api.fields import Query
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
+from streams.web.server.reasons import NOT_FOUND
 from streams.web.server.statuses import AnsweredError
 
 
@@ -57,7 +58,7 @@ async def _delete(placing: Placing, call: Call) -> api.GraphDeleted:
 
 
 def _not_found(name: str) -> AnsweredError:
-    return AnsweredError(404, "NotFound", f"there is no graph {name!r}: see GET /placements")
+    return AnsweredError(*NOT_FOUND, f"there is no graph {name!r}: see GET /placements")
 
 
 async def _submit(placements: Placements, placing: Placing, call: Call[Query, bytes]) -> object:

@@ -12,6 +12,7 @@ from streams.security.gate import Content, Entities, Mention, State, Topic
 from streams.security.io.lease import LEASE_S
 from streams.web.api.operation import Shown
 from streams.web.server.call import REGION, Call
+from streams.web.server.reasons import RESIDENCY
 from streams.web.server.statuses import AnsweredError
 
 
@@ -102,7 +103,7 @@ class ResidencyGate:
 
 def _refused(refusal: str, region: str) -> AnsweredError:
     text = f"{refusal}: the response could contain data that must not be in {region}"
-    return AnsweredError(403, "Residency", text)
+    return AnsweredError(*RESIDENCY, text)
 
 
 def _contents(call: Call) -> list[Content]:  # noqa: PLR0911 - one for each kind
