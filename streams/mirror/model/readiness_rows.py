@@ -18,18 +18,29 @@ class Verdict(StrEnum):
     """Whether a failover would go well; the worst first."""
 
     AT_RISK = "at risk"
+    """A part is not ready, and the report says why."""
     UNKNOWN = "unknown"
+    """Something could not be checked."""
     READY = "ready"
+    """You could fail over now."""
     NOT_MIRRORED = "not mirrored"
+    """Nothing is mirrored."""
 
 
 class Part(StrEnum):
     """What has a verdict of its own. The topics include their groups and permissions."""
 
     TOPICS = "topics"
+    """Every mirrored topic is `up`, with no warning but `TieredSource`, `SettingRefused` or
+    `UnknownSchemaId`. Every promoted topic has a standby again. Every selected group could move
+    exactly once its consumers stop. The applications have their permissions at the standby."""
     LOGS = "logs"
+    """Each target could promote its service logs without `force`. In JSON, `refusal` says why not.
+    """
     STATE = "state"
+    """Every partition arrives, and is at most 30 s old."""
     KEYS = "keys"
+    """Their log is mirrored. Local keys are always at risk, and global keys count as state."""
 
 
 class GroupMove(StrEnum):
@@ -207,6 +218,7 @@ class ServiceView(TypedDict):
 
 class _Findings(TypedDict):
     left_out: list[LeftOutTopic]
+    """Each makes the verdict `at risk`, unless it has `is_copy`."""
     left_out_groups: list[LeftOutGroup]
     unmatched: list[UnmatchedRule]
     vanished_acls: list[VanishedAcl]
@@ -253,6 +265,7 @@ class GroupReadiness(TypedDict):
     home: str
     members_in: list[str]
     is_stray: bool
+    """It consumes at the source without being synced."""
     seen_from: list[str]
     standbys: list[GroupStandby]
 
@@ -280,6 +293,7 @@ class DirectionReadiness(_Regions):
     groups: dict[str, int]
     """How many are `inexact`, `unknown`, `once_stopped` and `exact`."""
     groups_doubt: str
+    """Why groups that are not synced may have gone unnoticed."""
     rights_missing: int | None
     rights_doubt: str
 
