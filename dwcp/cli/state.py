@@ -207,7 +207,9 @@ async def _print_dump(
     return count
 
 
-def _require_complete(_context: click.Context, _argument: click.Parameter, path: Path) -> Path:
+def _require_complete(
+    _context: click.Context, _argument: click.Parameter, path: Path | None
+) -> Path | None:
     """Refuse an ordinary dump before click demands --config, which would not help with it."""
     from dwcp.inputs.documents import read_jsonl  # noqa: PLC0415 - `dwcp --help` stays fast
 

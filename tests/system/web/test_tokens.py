@@ -219,6 +219,16 @@ async def test_a_standby_that_may_only_write_waits_for_the_lock(monkeypatch):
                 pass
 
 
+async def test_a_client_that_may_only_write_asks_once_who_holds_a_lock():
+    async with serving() as node, Client(node.url, token=WRITE) as client:
+        node.held_count = 3
+        for _ in range(3):
+            with pytest.raises(DwcpError, match="held by another client"):
+                async with client.keys.lock("leader", wait_s=0):
+                    pass
+        assert node.refused == {"Forbidden": 1}
+
+
 async def test_neither_errors_nor_reprs_show_a_token():
     async def answer_no_http(reader, writer):
         await reader.readuntil(b"\r\n\r\n")
