@@ -213,7 +213,7 @@ that `dwcp up` or `dwcp mirror run` started.
 
 Every option has an environment variable, such as DWCP_START_CONFIG for `start --config`. An
 option's help names any that differs from this pattern.""",
-    help="Cross-region replication for Kafka. `dwcp COMMAND --help` explains a command.",
+    help="Cross-region replication for Kafka. See also `dwcp COMMAND --help`.",
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.version_option(dwcp.__version__)

@@ -100,7 +100,10 @@ def silence(exchange: Exchange, key: OriginPartition) -> str:
     if not _is_silent(exchange, key, SILENT_S):
         return ""
     # A link takes longer than this to notice a cut.
-    cause = f"nothing has come from {origin} for over {SILENT_S:g} s, so the network may be cut"
+    cause = (
+        f"nothing has come from {origin} for over {SILENT_S:g} s; the network may be cut, or an "
+        "open transaction may hold back its log"
+    )
     remedy = f"see `dwcp status` here and in {origin}"
     return str(_transfer(exchange, origin) or Reason(cause, remedy))
 
