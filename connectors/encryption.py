@@ -16,6 +16,9 @@ Example:
     async with Encryption(log, master_keys, ["orders"]) as encryption:
         value = await encryption.encrypt("orders/17", b"...")  # for a topic of your own
         encryption.decrypt("orders/17", value)
+        async with StateProducer(log, name="shop", encryption=encryption) as states:
+            await states.put("orders/17", {"name": "Ann"})
+        encryption.open_document(entity_id, document)  # of a record in `dwcp.merged`
 """
 
 import asyncio

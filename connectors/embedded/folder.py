@@ -8,6 +8,9 @@
     <root>/logs/server.log     Kafka's warnings and errors, rotated
     <root>/logs/console.log    what Java itself says; new at each start
     <root>/broker.properties, log4j2.properties
+
+Kafka cannot be downgraded. Whoever raises a cluster's features under the newer Kafka has to delete
+`kafka-version`, so that the folder opens with that one.
 """
 
 import os

@@ -50,7 +50,12 @@ def list_acts(url: str, access: NodeAccess, limit: int, *, as_json: bool) -> Non
 @access_options
 @reports_errors
 def export(url: str, access: NodeAccess) -> None:
-    """Print all audit records as JSON lines."""
+    """Print all audit records as JSON lines.
+
+    `right` says how an action was authorised, and `content` has its settings. Secrets and an
+    erasure's subject appear as ***. An action that fails gets a second record, `failed`. A request
+    that is turned away gets the record `refused`, whose `left_out` counts further refusals.
+    """
     for act in asyncio.run(_read(url, access)):
         emit_json(act)
 

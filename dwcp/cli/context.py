@@ -24,6 +24,9 @@ def context() -> None:
 
     Commands use the current context. A mirror command with --to REGION uses the context of that
     name. A saved token is sent only to its own node.
+
+    A command takes its token from its options, else from DWCP_TOKEN, else from the context, else
+    from DWCP_READ_TOKEN or DWCP_WRITE_TOKEN.
     """
 
 

@@ -79,6 +79,8 @@ def check_login_extra(name: str, client: KafkaClientConfig) -> None:
             importlib.import_module(module)
         except ImportError as error:
             remedy = f"install the extra `{extra}`: pip install '.[{extra}]' ({error})"
+            if extra == "kerberos":
+                remedy += "; on Debian, that needs gcc and libkrb5-dev"
             raise ConfigError(f"{name}.sasl_mechanism", client.sasl_mechanism, remedy) from error
 
 

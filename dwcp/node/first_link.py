@@ -10,6 +10,9 @@ readiness. These notes in `dwcp.settings`, under `first-link/`, tell which is th
 
 Releases before 0.8.0 write none, so without `awaited` another region's entry in the directory
 counts as a link. With it, an entry proves nothing: it may have come before the peer's refusal.
+
+One refusing peer is enough, until it accepts the node or leaves. A node waits only briefly for
+first answers, so one on the wrong Kafka is ready while all peers that know its region are silent.
 """
 
 import asyncio

@@ -1,4 +1,10 @@
-"""Tells the records of a table's input that precede an erasure from those that follow it. Pure."""
+"""Tells the records of a table's input that precede an erasure from those that follow it. Pure.
+
+A record behind the input's end at the erasure takes effect, whatever its timestamp. Timestamps
+decide where offsets cannot: for a table that is added later, or an input that is recreated. A
+change event also needs a later `source.ts_ms`, so that no snapshot brings the row back. A table
+that is first added after the request is forgotten has no cut, and loads all that its input holds.
+"""
 
 from collections.abc import Mapping
 

@@ -3,6 +3,10 @@
 `refusal` is the only code that interprets a restriction. A way out says what it would send and to
 whom, and gets the verdict of every restriction, so that none can be left out. The ways are listed
 in docs/internals/architecture.md.
+
+`dwcp.log` and `dwcp.merged` may hold any key-space, so one rule keeps the whole topic from a
+region. `dwcp.merged` holds every region's writes, so it also waits while a third region has
+restrictions or unknown rules.
 """
 
 import enum

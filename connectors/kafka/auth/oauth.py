@@ -1,4 +1,8 @@
-"""Asks a token endpoint for an access token, by the client credentials grant of RFC 6749."""
+"""Asks a token endpoint for an access token, by the client credentials grant of RFC 6749.
+
+Client assertions, refresh tokens and HTTP proxies are not supported. Another program can get such
+tokens, and write them to the file of `oauth.token`.
+"""
 
 import asyncio
 import base64

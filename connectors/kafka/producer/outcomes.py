@@ -10,6 +10,13 @@ not, but those before release 0.5.0 did. A coordinator's report of an abort ther
 An abort proves less than a commit: the hanging records may be those of an earlier, committed
 transaction. It counts only if their writer began no transaction before it had seen the markers of
 the last one, which its `Purpose` tells.
+
+A second fault can still abort committed records:
+
+- The coordinator fails during a repair, and stays away beyond that transaction's timeout.
+- Another node's request for the id is delayed by over 250 ms, and arrives during the repair.
+- An unclean election removes a marker that was already seen. A state partition then stops if it
+  sees the transaction open and later aborted; otherwise the aborted changes may stay applied.
 """
 
 from collections import OrderedDict

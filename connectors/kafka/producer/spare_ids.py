@@ -13,6 +13,10 @@ Kafka fences only within one id. Across a name's ids, which have a fixed order, 
 The owner of the first id need not ask soon after its last commit: nobody can have seen its id stuck
 for long enough. All ids of a name have one coordinator, so a broker that has been replaced, and
 gives an outdated answer, cannot store the commit either.
+
+A writer has to wait for the coordinator's restart if all spare ids are stuck or denied by ACLs, or
+Kafka is older than 3.0. So it does if the stuck transaction's records have no marker, or it was
+restoring an abort marker.
 """
 
 import asyncio

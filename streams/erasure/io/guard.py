@@ -1,4 +1,9 @@
-"""Keeps what was written after an erasure from the stale writes and scrubs that arrive later."""
+"""Keeps what was written after an erasure from the stale writes and scrubs that arrive later.
+
+A region's writes are fresh only once it has carried the request out, and are judged stale if it is
+evicted before another region learns of that. A late region's delete or put still removes the fresh
+adds and inserts that it would remove without an erasure. The fresh document stays.
+"""
 
 import math
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,4 +1,8 @@
-"""Tells by content whether a source topic without an id is still the one that was copied."""
+"""Tells by content whether a source topic without an id is still the one that was copied.
+
+A recreated topic goes unnoticed if its last copied records are equal or gone, or if it grows past
+the position before the next comparison.
+"""
 
 from typing import Final
 

@@ -1,4 +1,8 @@
-"""Compares mirror partitions with their stored positions: before they start, and from then on."""
+"""Compares mirror partitions with their stored positions: before they start, and from then on.
+
+After a change of leader, only the last transaction is checked. A loss in an earlier or compacted
+one shows only in `dwcp mirror verify`.
+"""
 
 import asyncio
 import contextlib

@@ -7,6 +7,14 @@ entity that nobody wrote since, the giver's parts by whole origins are those tha
 
 Nothing is guessed. A value is never dropped for being absent. An entity that cannot be decided is
 *doubtful*, and keeps the gap open until a later parcel decides it.
+
+These stay doubtful until a user writes or deletes them again, or pauses their writers:
+
+- A set or concurrent field that changed while two of its holders did not hear each other.
+- An entity whose delete was withheld for longer than its tombstone lasts.
+- A counter or set that is written many times a second.
+
+Anti-entropy repairs no entity of a key-space while its gap is open.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
