@@ -249,6 +249,9 @@ READ_ENTITY: Final = Operation(
     "GET",
     r"/state/{entity:[\s\S]+}",
     "One entity and its version",
+    description="Conditions follow RFC 9110: `If-Match` is checked first, and a weak tag never "
+    "matches it. The ETag does not cover `versions`, so with those only `If-None-Match: *` gives "
+    "304. An absent entity gets 404 under any condition.",
     query=EntityQuery,
     headers=EntityHeaders,
     answers={
@@ -288,6 +291,15 @@ WATCH_ENTITIES: Final = Operation(
     "GET",
     "/watch",
     "Entities as they change, one JSON object per line, for as long as you read",
+    description="With `from`, a position expires if `dwcp.merged` loses records, or if the watch "
+    "has not caught up for 90 % of `delete.retention.ms`. While that topic cannot be filled, the "
+    "watch stays open, and progress lines give the cause as `trouble`.\n\n"
+    "Resume with `Dwcp-Holds`. Otherwise a node with over 32 watches makes them all wait while it "
+    "rereads the topic.\n\n"
+    'With `Dwcp-Progress: true`, the line `{"elapsed_s": 12, "current_for_s": 5}` confirms that '
+    "your copy is current until 17 s after the watch began.\n\n"
+    "A watch without `from` ends at a rebalance, or when it misses its staleness bound. In a "
+    "region of several nodes, it also ends when their read token is replaced.",
     query=WatchQuery,
     headers=EntityWatchHeaders,
     answers={
