@@ -6,6 +6,7 @@ import shlex
 
 _BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 _INDENTED = re.compile(r"^    (.*)$", re.MULTILINE)
+_LIST_MARKER = re.compile(r"^ *(?:[-*]|\d+\.) ", re.MULTILINE)
 _CALL = re.compile(r"(?:^|[|&;($]|bin/|^\s*\w+=\S+ )\s*dwcp (?=[a-z-])")
 
 
@@ -23,8 +24,8 @@ def shell_blocks(text):
 
 
 def saved_files(text):
-    """Return the blocks that a page tells its reader to save, by file name."""
-    return dict(re.findall(r"\sas\s`(\w+\.\w+)`:\n\n```\w+\n(.*?)```", text, re.DOTALL))
+    """Return the blocks that a page tells its reader to save, as "Save it as `name.py`:" does."""
+    return dict(re.findall(r"\sas\s`([\w/-]+\.\w+)`:\n\n```\w+\n(.*?)```", text, re.DOTALL))
 
 
 def transcript(text):
@@ -39,6 +40,25 @@ def code_lines(text):
     text = text.replace("\\\n", "")
     shell = "".join(fenced(text, "", "sh", "bash", "shell", "console"))
     return shell.splitlines() + _INDENTED.findall(_BLOCK.sub("", text))
+
+
+def block_languages(text):
+    """Return the language of each fenced block; an untagged one has the empty string."""
+    return [language for language, _ in _BLOCK.findall(text)]
+
+
+def indented_blocks(text):
+    """Return the paragraphs that are code by their indentation, also inside a list's item."""
+    blocks, margin = [], 0
+    for paragraph in re.split(r"\n{2,}", _BLOCK.sub("", text)):
+        indentation = len(paragraph) - len(paragraph.lstrip(" "))
+        if indentation >= margin + 4:
+            blocks.append(paragraph)
+        elif markers := _LIST_MARKER.findall(paragraph):
+            margin = len(markers[-1])
+        elif paragraph:
+            margin = indentation
+    return blocks
 
 
 def inline_code(text):

@@ -55,6 +55,14 @@ GUIDES = [
 LONG = pytest.mark.long("the quick start, and repository/test_documents.py")
 
 
+def stop_processes_in(folder):
+    """Stop what the pid files name. nginx needs SIGTERM to stop its workers."""
+    for path in folder.glob("*.pid"):
+        with contextlib.suppress(FileNotFoundError, psutil.Error):
+            if (process := psutil.Process(int(path.read_text()))).cwd() == str(folder):
+                process.send_signal(signal.SIGTERM if "nginx" in process.name() else signal.SIGKILL)
+
+
 class Stranger:
     """Types commands in a project of their own, whose modules are named like our packages."""
 
@@ -101,6 +109,16 @@ class Stranger:
                 self._waits_for(command, expected)
             else:
                 self.types(command)
+
+    def follows_in(self, folder, files, steps):
+        """Save a guide's files in a folder, type its commands there, and stop what they started."""
+        for name, content in files.items():
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_text(content)
+        try:
+            self.follows((f"cd {folder}; {command}", output) for command, output in steps)
+        finally:
+            stop_processes_in(folder)
 
     def _waits_for(self, command, expected):
         pattern = ".*".join(re.escape(" ".join(part.split())) for part in expected.split("..."))
@@ -194,18 +212,11 @@ def test_the_readme_s_faust_agent_prints_a_write_of_the_other_region(stranger, r
 
 @pytest.mark.usefixtures("python_client")
 @LONG
-def test_the_tutorial_works_as_written(stranger, regions):
+def test_the_tutorial_works_as_written(stranger, regions, tmp_path):
     """Its test with regions of its own runs in `tests.harness.plugin`, and its end below."""
     text, _ = with_addresses(TUTORIAL, regions).split(OWN_KAFKA)
-    (folder := stranger.home / "fleet").mkdir()
-    for name, code in saved_files(text).items():
-        (folder / name).write_text(code)
 
-    try:
-        stranger.follows((f"cd fleet; {command}", output) for command, output in transcript(text))
-    finally:
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            os.kill(int((folder / "alerts.pid").read_text()), signal.SIGKILL)
+    stranger.follows_in(tmp_path, saved_files(text), transcript(text))
 
 
 def test_the_wheel_has_the_files_that_are_checked_as_shipped(stranger):
@@ -228,10 +239,14 @@ def test_the_benchmarks_of_the_first_release_run(stranger):
     assert json.loads(stranger.types("dwcp hde bench --patches 1 --events 100 --json"))
 
 
-@pytest.mark.parametrize("guide", GUIDES, ids=lambda path: path.name)
+@pytest.mark.parametrize("guide", GUIDES, ids=name_of)
+@pytest.mark.usefixtures("python_client")
 @LONG
-def test_a_guide_works_as_written(stranger, regions, guide):
-    stranger.follows(transcript(with_addresses(guide, regions)))
+def test_a_guide_works_as_written(stranger, regions, guide, tmp_path):
+    """`-k docs/mirror.md` chooses one page."""
+    text = with_addresses(guide, regions)
+
+    stranger.follows_in(tmp_path, saved_files(text), transcript(text))
 
 
 def test_the_deployment_guide_gives_a_valid_configuration(stranger):
@@ -242,14 +257,6 @@ def test_the_deployment_guide_gives_a_valid_configuration(stranger):
     output = stranger.types(f"cd deployment\n{fenced(text, 'sh')[0]}")
 
     assert "region eu-west, peers us-east" in output
-
-
-def stop_processes_in(folder):
-    """Stop what the pid files name. nginx needs SIGTERM to stop its workers."""
-    for path in folder.glob("*.pid"):
-        with contextlib.suppress(FileNotFoundError, psutil.Error):
-            if (process := psutil.Process(int(path.read_text()))).cwd() == str(folder):
-                process.send_signal(signal.SIGTERM if "nginx" in process.name() else signal.SIGKILL)
 
 
 @pytest.mark.usefixtures("python_client")
@@ -267,8 +274,6 @@ def test_the_tutorial_ends_on_the_reader_s_own_kafka(stranger, tmp_path):
         tmp_path / "fleet.pid", fleet_port, upstreams, tmp_path / "certs/paris.pem"
     )
     files = saved_files(text) | {"fleet.conf": fleet}
-    for name, content in files.items():
-        (tmp_path / name).write_text(content)
     setup, ending = map(transcript, text.split("To finish,"))
     access = f"--url https://localhost:{fleet_port} --ca certs/ca.pem --token $(cat bearer-token)"
     through_the_fleet_proxy = [
@@ -278,8 +283,4 @@ def test_the_tutorial_ends_on_the_reader_s_own_kafka(stranger, tmp_path):
     ]
 
     with running(*(new_broker(tmp_path / str(port), port=ports[port]) for port in (9092, 9192))):
-        try:
-            steps = [*setup, *through_the_fleet_proxy, *ending]
-            stranger.follows((f"cd {tmp_path}; {command}", output) for command, output in steps)
-        finally:
-            stop_processes_in(tmp_path)
+        stranger.follows_in(tmp_path, files, [*setup, *through_the_fleet_proxy, *ending])
