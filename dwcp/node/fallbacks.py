@@ -1,4 +1,9 @@
-"""The peers' clusters, which a node reads itself while their links are down."""
+"""The peers' clusters, which a node reads itself while their links are down.
+
+Such reading has no compression or priorities, and the peer cannot enforce residency on it. The
+reader obeys its own rules, and those of the peer that it knows. It syncs no ACLs, so a new topic
+with `--follow-acls` waits for the link.
+"""
 
 import asyncio
 import contextlib

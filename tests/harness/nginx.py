@@ -1,4 +1,4 @@
-"""Debian's nginx as it ships, with a bare `proxy_pass`; or as the manual sets it up for a fleet."""
+"""Debian's nginx as it ships, with a bare `proxy_pass`; or as deploy/nginx sets it up."""
 
 import asyncio
 import contextlib
@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from connectors.embedded.host import LOOPBACK, free_port
-from tests.harness.markdown import fenced
 from tests.harness.repository import ROOT
 from tests.harness.waiting import until
 
+DEPLOYED = ROOT / "deploy" / "nginx"
 SHIPPED = Path("/etc/nginx/nginx.conf")
 _BUFFERS = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
 
@@ -35,8 +35,8 @@ async def nginx_with(folder, locations, port=None):
 
 
 def prefix_location(prefix, upstream_url):
-    """Return the deployment guide's location for a path prefix."""
-    _, text = fenced((ROOT / "docs" / "deployment.md").read_text(), "nginx")
+    """Return our location for a path prefix."""
+    text = (DEPLOYED / "path-prefix.conf").read_text()
     return text.replace("/eu-west", prefix).replace("https://dwcp", upstream_url)
 
 
@@ -55,8 +55,8 @@ async def fleet_nginx(folder, node_ports, certificate):
 
 
 def fleet_config(pid_path, port, node_ports, certificate):
-    """Return the deployment guide's nginx.conf; ca.pem and the key lie beside the certificate."""
-    text, _ = fenced((ROOT / "docs" / "deployment.md").read_text(), "nginx")
+    """Return our nginx.conf; ca.pem and the key lie beside the certificate."""
+    text = (DEPLOYED / "nginx.conf").read_text()
     for theirs, ours in {
         "user www-data;": "",
         "worker_processes auto": "worker_processes 1",

@@ -1,5 +1,6 @@
 """What is in deploy/ is accepted by the tools that it is for."""
 
+import os
 import re
 import shutil
 import subprocess
@@ -36,6 +37,14 @@ def test_systemd_accepts_the_unit(tmp_path: Path, name: str) -> None:
     found = subprocess.run([program, "verify", unit], capture_output=True, check=False)
 
     assert (found.returncode, found.stderr) == (0, b"")
+
+
+def test_haproxy_accepts_its_file():
+    program = shutil.which("haproxy", path=f"{os.environ['PATH']}:/usr/sbin")
+    if program is None:
+        pytest.skip("Debian's haproxy is not installed")
+
+    subprocess.run([program, "-c", "-f", DEPLOY / "haproxy" / "haproxy.cfg"], check=True)
 
 
 def test_promtool_accepts_the_alerts() -> None:

@@ -18,10 +18,15 @@ GUIDES: Final = [
     for name in map(name_of, committed_files())
     if re.fullmatch(r"docs/.+\.md", name) and not name.startswith(NOT_GUIDES)
 ]
-# The test that types a page's `sh` blocks.
+# The tests that type a page's `sh` blocks.
 TYPED_BY: Final = {
-    "docs/runbook.md": "tests/soak/test_runbook.py",
-    "docs/sizing.md": "tests/soak/test_growth.py",
+    "docs/kubernetes.md": ["tests/system/programs/test_kubernetes_guide.py"],
+    "docs/runbook.md": ["tests/soak/test_runbook.py"],
+    "docs/scaling.md": [
+        "tests/simulation/network/test_scaling_guide.py",
+        "tests/system/programs/test_first_hour.py",
+    ],
+    "docs/sizing.md": ["tests/soak/test_growth.py"],
 }
 UNTYPED_LANGUAGES: Final = {"", "bash", "shell"}
 
@@ -49,7 +54,9 @@ def test_a_guide_with_sh_blocks_has_a_test_that_types_them(guide):
     assert has_sh_blocks == (guide in TYPED_BY)
 
 
-@pytest.mark.parametrize(("guide", "test"), TYPED_BY.items())
+@pytest.mark.parametrize(
+    ("guide", "test"), [(guide, test) for guide, tests in TYPED_BY.items() for test in tests]
+)
 def test_the_test_of_a_guide_names_it(guide, test):
     imported = (ROOT / f"{module.replace('.', '/')}.py" for module in imports_of(ROOT / test))
     harness = [path for path in imported if path.is_relative_to(ROOT / "tests") and path.exists()]

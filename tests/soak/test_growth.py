@@ -19,7 +19,8 @@ from tests.harness.stock import StockKafka
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
-PAGE = (ROOT / "docs" / "sizing.md").read_text()
+# The regions of `growing.WRITES` have shorter names than the page's.
+PAGE = (ROOT / "docs" / "sizing.md").read_text().replace("eu-west", "eu").replace("us-east", "us")
 SECRET_OF_US = ("us", {"entity": "secrets/2", "document": {"pin": "swordfish"}})
 BYSTANDERS = {"dwcp-state", "dwcp.state.backup", "old.dwcp.state"}
 COPIES = {("orders", "us"), ("dwcp.keys", "us"), ("dwcp.keys", "eu"), ("dwcp.wal.scheduler", "eu")}

@@ -9,7 +9,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 
 def issued_secret(ca_pem: str, ca_key_pem: str, uri: str) -> dict[str, str]:
-    """Return the files for the manual's Certificate: no subject, and an RSA key in PKCS #1."""
+    """Return the files for deploy/helm/certificate.yaml: no subject, and an RSA key in PKCS #1."""
     authority = x509.load_pem_x509_certificate(ca_pem.encode())
     authority_key = serialization.load_pem_private_key(ca_key_pem.encode(), None)
     key = rsa.generate_private_key(65_537, 2_048)

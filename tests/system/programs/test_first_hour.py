@@ -25,7 +25,7 @@ from dwcp.local import KAFKA_PORT, WEB_PORT
 from schemas.kernels import library_of, sources
 from tests.harness.installing import lend_dependencies
 from tests.harness.kernels import HAS_COMPILER
-from tests.harness.markdown import fenced, saved_files, transcript
+from tests.harness.markdown import fenced, saved_files, shell_blocks, transcript
 from tests.harness.nginx import fleet_config, nginx_program
 from tests.harness.regions import new_broker, running
 from tests.harness.repository import PACKAGES, ROOT, name_of, shipped_files
@@ -45,11 +45,11 @@ INSTALLS = {
 }
 
 _UNLESS_IT_HANGS = ("timeout", "--signal=ABRT", "600")  # Python then says where it stood
-TUTORIAL = ROOT / "docs" / "tutorial.md"
-OWN_KAFKA = "## 8. Start nodes on your own Kafka"
+DEPLOYMENT = ROOT / "docs" / "deployment.md"
+SCALING = ROOT / "docs" / "scaling.md"
 GUIDES = [
     path
-    for path in sorted({*ROOT.glob("docs/**/*.md")} - {TUTORIAL})
+    for path in sorted({*ROOT.glob("docs/**/*.md")} - {DEPLOYMENT})
     if transcript(path.read_text())
 ]
 LONG = pytest.mark.long("the quick start, and repository/test_documents.py")
@@ -210,15 +210,6 @@ def test_the_readme_s_faust_agent_prints_a_write_of_the_other_region(stranger, r
         os.kill(int(pid), signal.SIGKILL)
 
 
-@pytest.mark.usefixtures("python_client")
-@LONG
-def test_the_tutorial_works_as_written(stranger, regions, tmp_path):
-    """Its test with regions of its own runs in `tests.harness.plugin`, and its end below."""
-    text, _ = with_addresses(TUTORIAL, regions).split(OWN_KAFKA)
-
-    stranger.follows_in(tmp_path, saved_files(text), transcript(text))
-
-
 def test_the_wheel_has_the_files_that_are_checked_as_shipped(stranger):
     wheels = [*stranger.home.parent.glob("dwcp/dist/*.whl")]
     if not wheels:
@@ -243,44 +234,66 @@ def test_the_benchmarks_of_the_first_release_run(stranger):
 @pytest.mark.usefixtures("python_client")
 @LONG
 def test_a_guide_works_as_written(stranger, regions, guide, tmp_path):
-    """`-k docs/mirror.md` chooses one page."""
+    """`-k docs/mirror.md` chooses one page. `tests.harness.plugin` runs the tutorial's test."""
     text = with_addresses(guide, regions)
 
     stranger.follows_in(tmp_path, saved_files(text), transcript(text))
 
 
-def test_the_deployment_guide_gives_a_valid_configuration(stranger):
-    text = (ROOT / "docs" / "deployment.md").read_text()
-    (stranger.home / "deployment").mkdir()
-    (stranger.home / "deployment" / "eu-west.yaml").write_text(fenced(text, "yaml")[0])
+def test_the_deployment_guide_gives_a_valid_configuration(stranger, tmp_path):
+    text, _ = DEPLOYMENT.read_text().split("## 3. Start the nodes")
 
-    output = stranger.types(f"cd deployment\n{fenced(text, 'sh')[0]}")
+    stranger.follows_in(tmp_path, saved_files(text), transcript(text))
 
-    assert "region eu-west, peers us-east" in output
+
+def on_this_machine(text, area, kafka_port, web_port):
+    """Move one region of the deployment guide to loopback; `area` is `eu` or `us`."""
+    link_port = free_port()
+    for theirs, ours in {
+        f"kafka.{area}:9092": f"127.0.0.1:{kafka_port}",
+        f"{area}.example.com:7400": f"127.0.0.1:{link_port}",
+        f"{area}.example.com:6066": f"localhost:{web_port}",
+        f"{area}.example.com": "localhost",
+    }.items():
+        assert theirs in text
+        text = text.replace(theirs, ours)
+    for theirs, ours in {  # in the first file that has not been moved
+        'listen: "*:7400"': f'listen: "127.0.0.1:{link_port}"',
+        'bind: "*"': f"port: {web_port}",
+        "replication_factor: 3": "replication_factor: 1",
+    }.items():
+        assert theirs in text
+        text = text.replace(theirs, ours, 1)
+    return text
+
+
+def through_the_proxy(port):
+    """Return the steps that start nginx, and check it as the scaling guide says."""
+    url = f"https://localhost:{port}"
+    check = dict(shell_blocks(SCALING.read_text()))["Behind a proxy"]
+    access = f"--url {url} --ca certs/ca.pem --token $(cat bearer-token)"
+    return [
+        (f'{nginx_program()} -p "$PWD" -c nginx.conf 2> nginx.log', ""),
+        (check.replace("https://proxy.example.com", url), '"entity": "web-2"'),
+        (f"dwcp state put a//b '{{}}' {access}", ""),
+        (f"dwcp state watch --prefix a/ --from start --count 1 {access}", '"entity": "a//b"'),
+        (f"curl --cacert certs/ca.pem {url}/state", '"Unauthorized"'),
+    ]
 
 
 @pytest.mark.usefixtures("python_client")
 @LONG
-def test_the_tutorial_ends_on_the_reader_s_own_kafka(stranger, tmp_path):
+def test_the_first_deployment_works_on_the_reader_s_own_kafka(stranger, tmp_path):
     """The last test, because it stops the regions of `dwcp up`, as the reader has by then."""
-    program = nginx_program()
     stranger.types("dwcp down")
-    ports = {port: free_port() for port in (9092, 9192, 7501, 7502, 6501, 6502, 8443)}
-    _, text = TUTORIAL.read_text().split(OWN_KAFKA)
-    text = re.sub("|".join(map(str, ports)), lambda match: str(ports[int(match[0])]), text)
-    fleet_port = free_port()
-    upstreams = free_port(), ports[6501]  # the first is down
-    fleet = fleet_config(
-        tmp_path / "fleet.pid", fleet_port, upstreams, tmp_path / "certs/paris.pem"
-    )
-    files = saved_files(text) | {"fleet.conf": fleet}
-    setup, ending = map(transcript, text.split("To finish,"))
-    access = f"--url https://localhost:{fleet_port} --ca certs/ca.pem --token $(cat bearer-token)"
-    through_the_fleet_proxy = [
-        (f'{program} -p "$PWD" -c fleet.conf 2> fleet.log', ""),
-        (f"dwcp state put a//b '{{}}' {access}", ""),
-        (f"dwcp state watch --prefix a/ --from start --count 1 {access}", '"entity": "a//b"'),
-    ]
+    kafka_ports, web_port, proxy_port = (free_port(), free_port()), free_port(), free_port()
+    text = on_this_machine(DEPLOYMENT.read_text(), "eu", kafka_ports[0], web_port)
+    text = on_this_machine(text, "us", kafka_ports[1], free_port())
+    upstreams = free_port(), web_port  # the first is down
+    certificate = tmp_path / "certs/eu-west.pem"
+    nginx = fleet_config(tmp_path / "nginx.pid", proxy_port, upstreams, certificate)
+    setup, ending = map(transcript, text.split("## Keep them running"))
+    steps = [*setup, *through_the_proxy(proxy_port), *ending]
 
-    with running(*(new_broker(tmp_path / str(port), port=ports[port]) for port in (9092, 9192))):
-        stranger.follows_in(tmp_path, files, [*setup, *through_the_fleet_proxy, *ending])
+    with running(*(new_broker(tmp_path / str(port), port=port) for port in kafka_ports)):
+        stranger.follows_in(tmp_path, saved_files(text) | {"nginx.conf": nginx}, steps)
