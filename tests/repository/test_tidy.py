@@ -47,6 +47,8 @@ HOSTS: Final = {
     "dwcp": "the name of an upstream in nginx",
     "dr-1.dr-nodes.kafka.svc": "a pod of the Helm chart",
     "eu.example.com": "an example",
+    "us.example.com": "an example",
+    "proxy.example.com": "an example",
     "www.apache.org": "the licence",
     "compute.example.com": "an example",
     "login.example.com": "an example",
