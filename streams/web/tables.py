@@ -16,6 +16,7 @@ from streams.web.api.fields import Query
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
 from streams.web.server.forwarding import KNOWN_S, Forwarder
+from streams.web.server.reasons import NOT_FOUND
 from streams.web.server.statuses import AnsweredError
 
 
@@ -83,7 +84,7 @@ class _Handlers:
     async def show_left_out(self, call: Call[api.LeftOutQuery]) -> api.LeftOutRows:
         topic, limit = call.query.topic, call.query.limit
         if topic not in self._tables.declared():
-            raise AnsweredError(404, "NotFound", f"{topic!r:.100} is no table: see GET /tables")
+            raise AnsweredError(*NOT_FOUND, f"{topic!r:.100} is no table: see GET /tables")
         first = heapq.nsmallest(limit, self._tables.left_out(topic))
         rows = [api.LeftOutRow(entity=entity_id, reason=why) for entity_id, why in first]
         if call.is_forwarded:

@@ -15,6 +15,7 @@ from streams.web.api.operation import (
     Queue,
 )
 from streams.web.server.call import REGION, Call
+from streams.web.server.reasons import TOO_MANY_REQUESTS
 from streams.web.server.statuses import TryLaterError
 
 SMALL_WRITES_MAX: Final = 256  # they share commits, so places per commit time are their rate
@@ -132,4 +133,4 @@ def _sender_of(call: Call) -> _Sender:
 
 
 def _too_many(size: int) -> TryLaterError:
-    return TryLaterError(429, "TooManyRequests", f"{size} requests are in progress: try later")
+    return TryLaterError(*TOO_MANY_REQUESTS, f"{size} requests are in progress: try later")

@@ -20,6 +20,7 @@ from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
 from streams.web.server.forwarding import FILTERED, Forwarder
 from streams.web.server.lines import send_lines, wants_progress
+from streams.web.server.reasons import MODULE_OFF, POSITION_EXPIRED
 from streams.web.server.statuses import json_error
 from streams.web.state.listing import Listing
 from streams.web.state.reading import Holders, RegionReader
@@ -78,14 +79,14 @@ class StateRoutes:
     async def _watch_from(self, call: _WatchCall, wanted: Filter, start: str) -> web.StreamResponse:
         if self.resumable is None:
             text = f"`{FROM}` needs dwcp.merged: set `state.merged_topic: true` on all nodes"
-            return json_error(404, "ModuleOff", text)
+            return json_error(*MODULE_OFF, text)
         with self.resumable.serving():
             try:
                 chunks = await self.resumable.open(
                     start, wanted, call.headers.held_ids(), is_frequent=wants_progress(call)
                 )
             except PositionExpiredError as error:
-                return json_error(410, error.reason, str(error))
+                return json_error(*POSITION_EXPIRED, str(error))
             return await send_lines(call, chunks, {FILTERED: "true"})
 
     async def _watch_owners(
