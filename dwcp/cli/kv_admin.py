@@ -108,10 +108,22 @@ def _waiters(lock: "HeldLock") -> str:
 @click.command(
     epilog="""\b
 Examples:
-  dwcp kv dump --source eu-west --region us-east > keys.jsonl
   dwcp kv load keys.jsonl --region us-east --dry-run
-  dwcp kv load keys.jsonl --region us-east
   grep '^{"key": "jobs/' keys.jsonl | dwcp kv load -
+
+\b
+To fail over only the keys, once the services in eu-west have stopped:
+  dwcp kv dump --source eu-west --region us-east > keys.jsonl
+  dwcp kv load keys.jsonl --region us-east
+
+\b
+To bring them home, first remove from the dump the keys that stay in us-east:
+  dwcp kv dump --region us-east > keys.jsonl
+  dwcp kv load keys.jsonl --region eu-west
+
+Unlike `dwcp failback`, a load does not merge. With `dwcp kv put`, correct each key that it names,
+or that was deleted in us-east. Then put null there for the keys that have come home, or the next
+failover keeps their old values.
 
 \b
 Exit codes:

@@ -1,7 +1,7 @@
-"""docs/runbook.md from top to bottom, between real MirrorMaker 2 at the start and at the end.
+"""The mirror's guides on real Kafka, between real MirrorMaker 2 at the start and at the end.
 
-DWCP has only the rights of the table in docs/security.md. The application has rights only in A, so
-it works in B only if the runbook grants them.
+DWCP has only the rights of the table in docs/security.md. The application has rights only in
+eu-west (`a`), so it works in us-east (`b`) only if the guides grant them.
 """
 
 import contextlib
@@ -23,10 +23,13 @@ from tests.harness.secured_kafka import NODE, NODE_PASSWORD, PLAIN, PLAIN_PASSWO
 from tests.harness.servers import call
 from tests.harness.stock import StockKafka
 
-RUNBOOK = (ROOT / "docs" / "runbook.md").read_text()
-(FLOW,) = fenced(RUNBOOK, "properties")
-LINKED = "state, keys and logs"  # tests/simulation/network/test_linked_runbook.py follows these
-QUICK_FLUSH = "B.offset.flush.interval.ms = 1000"
+MIGRATION, PREPARATION, RUNBOOK = (
+    (ROOT / "docs" / page).read_text() for page in ("mirrormaker.md", "failover.md", "runbook.md")
+)
+(FLOW,) = fenced(MIGRATION, "properties")
+# Only linked nodes need these blocks: tests/simulation/network/test_linked_runbook.py types them.
+LINKED = re.compile("dwcp context add|--require keys")
+QUICK_FLUSH = "us-east.offset.flush.interval.ms = 1000"
 TOPICS, TABLE, GROUP = ("orders", "payments"), "accounts", "billing"
 PARTITIONS = [*itertools.product(TOPICS, range(2))]
 
@@ -56,17 +59,25 @@ username="{NODE}" password="{NODE_PASSWORD}";
 """
 
 
+def properties(clusters, flow, more=""):
+    """Write a guide's file, with the test's brokers under the guide's aliases."""
+    path = clusters.properties()
+    brokers = path.read_text().replace("A->B.enabled = true", "")
+    brokers = re.sub(r"\bB\b", "us-east", re.sub(r"\bA\b", "eu-west", brokers))
+    path.write_text(flow + brokers + more)
+    return path
+
+
 class Operator:
-    """Types the runbook's `sh` blocks in their order."""
+    """Types the guides' `sh` blocks, those of each section in their order."""
 
     def __init__(self, clusters, logins, services):
-        self.blocks = [
-            (heading, block) for heading, block in shell_blocks(RUNBOOK) if LINKED not in heading
-        ]
-        back = FLOW.replace("A->B", "B->A") + "A->B.enabled = false\n"
+        blocks = shell_blocks(MIGRATION + PREPARATION + RUNBOOK)
+        self.blocks = [(heading, block) for heading, block in blocks if not LINKED.search(block)]
+        back = FLOW.replace("eu-west->us-east", "us-east->eu-west")
         self._files = {
-            "mm2.properties": clusters.properties(FLOW + logins),
-            "back.properties": clusters.properties(back + logins),
+            "mm2.properties": properties(clusters, FLOW, logins),
+            "back.properties": properties(clusters, back, logins),
         }
         self._clusters, self._services = clusters, services
 
@@ -84,14 +95,13 @@ class Operator:
         eventually(lambda: self._run(block).returncode == 0, block)
 
     def _next_block(self, section):
-        heading, block = self.blocks.pop(0)
-        assert heading == section
-        return block
+        headings = [heading for heading, _ in self.blocks]
+        return self.blocks.pop(headings.index(section))[1]
 
     def _run(self, block):
         script = block.replace("mm2.properties", str(self._files["mm2.properties"]))
         bootstrap = self._clusters.b.config["bootstrap.servers"]
-        done = self._clusters.shell(script, KAFKA_B=f"--bootstrap-server {bootstrap}")
+        done = self._clusters.shell(script, KAFKA_US=f"--bootstrap-server {bootstrap}")
         sys.stderr.write(done.stderr + done.stdout)
         return done
 
@@ -137,7 +147,7 @@ class Application:
 
 
 def mirrormaker_offset_count(kafka):
-    partitions = kafka.records("mm2-offsets.A.internal").values()
+    partitions = kafka.records("mm2-offsets.eu-west.internal").values()
     return len({r.key for records in partitions for r in records if b"MirrorSource" in r.key})
 
 
@@ -149,12 +159,19 @@ def until_holds(kafka, values):
 def check_proof(clusters, output):
     assert "equal tables: 1 of 1" in output
     for topic in ("orders", TABLE):
-        assert clusters.dwcp("mirror", "verify", topic, "--from=a", "--to=b")["ok"]
+        assert clusters.dwcp("mirror", "verify", topic, "--from=eu-west", "--to=us-east")["ok"]
+
+
+def lose_a(a, operator):
+    a.broker.kill()
+    call(a.broker.stop())
+    operator.types("Fail over")
+    assert "Failed over: start the applications in us-east." in operator.types("Fail over")
 
 
 def lose_a_again(clusters, a, in_a, in_b, file):
     """While the failback waits for a consumer, behind both fences."""
-    failback = ("mirror", "cutover", "*", "--from=b", "--to=a")
+    failback = ("mirror", "cutover", "*", "--from=us-east", "--to=eu-west")
     with clusters.b.consumer(GROUP) as consumer:
         consumer.subscribe([*TOPICS])
         eventually(lambda: consumer.poll(1), "the consumer's partitions")
@@ -168,15 +185,15 @@ def lose_a_again(clusters, a, in_a, in_b, file):
     assert clusters.dwcp(*failback, "--abort")["lifted"]
     in_b.update(z=b"away")
     call(a.broker.start())
-    plan = "dwcp mirror cutover '*' --from b --to a --dry-run"
+    plan = "dwcp mirror cutover '*' --from us-east --to eu-west --dry-run"
     eventually(lambda: clusters.shell(plan).returncode == 0, "the mirror back")
 
 
 @pytest.fixture
 def secured(tmp_path):
     with secured_kafka(tmp_path / "a") as a, secured_kafka(tmp_path / "b") as b:
-        call(a.allow(dwcp_access("source", "A")))
-        call(b.allow(dwcp_access("target", "A")))
+        call(a.allow(dwcp_access("source", "eu-west")))
+        call(b.allow(dwcp_access("target", "eu-west")))
         topics = [Access("topic", topic, ("READ", "WRITE")) for topic in (*TOPICS, TABLE)]
         call(a.allow([*topics, Access("group", GROUP, ("READ",))], PLAIN))
         yield a, b
@@ -192,24 +209,23 @@ def test_the_runbook_works_as_written(secured, tmp_path):
     clusters.a.create(TABLE, 1, {"cleanup.policy": "compact"})
     in_a.update(x=b"old", y=b"old", z=b"old")
     services = contextlib.ExitStack()
-    operator = Operator(clusters, login("A", a) + login("B", b), services)
+    operator = Operator(clusters, login("eu-west", a) + login("us-east", b), services)
     in_a.produce(b"old")
-    with clusters.mirror_maker(clusters.properties(FLOW + QUICK_FLUSH), "--clusters", "B"):
+    with clusters.mirror_maker(properties(clusters, FLOW, QUICK_FLUSH), "--clusters", "us-east"):
         eventually(lambda: mirrormaker_offset_count(clusters.b) > len(PARTITIONS), "MirrorMaker")
-        operator.types("Go live")
+        operator.types("Check first")
 
     with services:
         in_a.produce(b"read")
         assert in_a.consume() == [b"old", b"read"]
         in_a.produce(b"unread")
-        operator.starts("Go live")
-        operator.repeats("Go live")
+        operator.starts("The takeover")
+        operator.repeats("The takeover")
         until_holds(clusters.b, [b"old", b"read", b"unread"])
         operator.types("Drill")
+        operator.repeats("Readiness")
 
-        a.broker.kill()
-        call(a.broker.stop())
-        operator.types("Fail over")
+        lose_a(a, operator)
         in_b.produce(b"away")
         in_b.update(z=b"away")
         assert in_b.consume() == [b"unread", b"away"]
@@ -217,13 +233,13 @@ def test_the_runbook_works_as_written(secured, tmp_path):
         call(a.broker.start())
         in_a.produce(b"stranded")  # as if it had been written just before the loss
         in_a.update(x=b"lost", y=None, z=b"lost", w=b"lost")
-        call(a.add(dwcp_access("target", "B")))
-        call(b.add(dwcp_access("source", "B")))
-        operator.starts("Come back")
-        assert "the tables differ in 3 keys (w, x, y)" in operator.types("Come back")
+        call(a.add(dwcp_access("target", "us-east")))
+        call(b.add(dwcp_access("source", "us-east")))
+        operator.starts("The opposite flow")
+        assert "the tables differ in 3 keys (w, x, y)" in operator.types("Fail back")
         assert len(saved_records(tmp_path / "stranded.jsonl")) == len(PARTITIONS) + 4
         lose_a_again(clusters, a, in_a, in_b, tmp_path / "stranded.jsonl")
-        check_proof(clusters, operator.types("Come back"))
+        check_proof(clusters, operator.types("Fail back"))
         in_a.produce(b"home")
         assert in_a.consume() == [b"stranded", b"home"]
         until_holds(
@@ -232,13 +248,13 @@ def test_the_runbook_works_as_written(secured, tmp_path):
         for kafka in (clusters.a, clusters.b):
             table = {record.key: record.value for record in kafka.records(TABLE)[0]}
             assert table == {b"w": b"lost", b"x": b"lost", b"y": None, b"z": b"away"}
-        operator.repeats("Come back")
+        operator.repeats("Fail back")
         clusters.a.commit("billing-new", "orders", 1)
         eventually(lambda: clusters.b.committed("billing-new", "orders"), "the new group's sync")
 
         operator.types("Return to MirrorMaker")
     in_a.produce(b"last")
     operator.types("Return to MirrorMaker")
-    with clusters.mirror_maker(clusters.properties(FLOW), "--clusters", "B"):
+    with clusters.mirror_maker(properties(clusters, FLOW), "--clusters", "us-east"):
         until_holds(clusters.b, [*history, b"last"])
     assert operator.blocks == []

@@ -25,8 +25,19 @@ _FAILURES: Final = (TakeoverOutcome.REFUSED, TakeoverOutcome.UNFINISHED)
     epilog="""\b
 Examples:
   dwcp log promote scheduler --to us-east
-  dwcp log promote --all --from eu-west --to us-east --dry-run
   dwcp log promote --all --from eu-west --to us-east --force --yes
+
+\b
+To fail over only the logs, once the services in eu-west have stopped:
+  dwcp log promote --all --from eu-west --to us-east --dry-run
+  dwcp log promote --all --from eu-west --to us-east
+
+\b
+To bring a log home, stop its service in us-east, and save what never left eu-west:
+  dwcp log read scheduler --stranded --region eu-west > stranded-entries.jsonl
+  dwcp log promote scheduler --from us-east --to eu-west
+
+Name each log that comes home, because --all would also take those that belong in us-east.
 
 Exit code 1: a log was not promoted, or in a dry run would not be."""
 )

@@ -28,9 +28,17 @@ dry_run_option = click.option("--dry-run", is_flag=True, help="Only check; chang
     epilog="""\b
 Examples:
   dwcp mirror promote orders --from eu-west --to us-east
-  dwcp mirror promote '*' --from eu-west --to us-east --force
 
-Exit code 1, unless forced: the mirror topic may lack records."""
+\b
+To fail over only topics and groups, once the clients in eu-west have stopped:
+  dwcp mirror promote '*' --from eu-west --to us-east --force
+  dwcp mirror failover --all --from eu-west --to us-east --force
+
+Unlike `dwcp failover`, these record nothing for `dwcp failback`. Come back with
+`dwcp mirror cutover`, or with `dwcp mirror failback` if your mirror topics have a prefix.
+
+Exit code 1, unless forced: the mirror topic may lack records. 3: a region is misnamed, or the
+topics are mirrored only the other way."""
 )
 @click.argument("topic")
 @click.option("--from", "source", required=True, help="Source region.")
@@ -51,7 +59,8 @@ Exit code 1, unless forced: the mirror topic may lack records."""
 def promote(**options: Any) -> None:
     """Make the --same-name mirror of TOPIC a normal topic, once its lag is 0.
 
-    Stop the producers at the source first, and start them in the --to region afterwards.
+    Stop the producers at the source first, and start them in the --to region afterwards. Unlike a
+    cutover, it grants no ACLs. Keep the rule, because `dwcp mirror remove` forgets the promotion.
     """
     deadline_s = time.monotonic() + (0 if options["dry_run"] else options["wait_s"])
     shown = None
@@ -98,7 +107,8 @@ Exit code 1, unless forced: some records of the promoted topic would not be mirr
 def reverse(**options: Any) -> None:
     """Mirror a promoted TOPIC back to its original region, without repeating history.
 
-    Lists the records there that were never mirrored. They stay where they are.
+    Lists the records there that were never mirrored. They stay where they are. Topics that were
+    created since the promotion need a rule of their own.
     """
     answer = _ask("reverse", options)
     report = read_reversal(answer)

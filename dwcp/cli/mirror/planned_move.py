@@ -144,7 +144,8 @@ def cutover(**options: Any) -> None:
     to stop and for lag 0, moves the groups, promotes, grants permissions, and reverses.
 
     After a forced promotion, the same command is the failback. It first mirrors back, and replays
-    or skips the stranded records: those that never left the lost region.
+    or skips the stranded records: those that never left the lost region. There, '*' also selects
+    the topics that have always been mirrored from the --from region.
     """
     command, is_dry_run = _command(options), options["dry_run"]
     command.on_step = show_step

@@ -1,4 +1,11 @@
-"""Regional keys: loaded from the mirror of their log, and merged on the way home."""
+"""Regional keys: loaded from the mirror of their log, and merged on the way home.
+
+A key that the survivor already had stays there. A repeated failover merges in what the lost region
+has changed since, and creates no key that was deleted or erased meanwhile.
+
+Once the mirror has the merged keys, the survivor's copies are deleted, so the next failover loads
+them anew. If two lost regions use a key-space, each gets back only the keys that it had.
+"""
 
 import asyncio
 import contextlib

@@ -1,55 +1,72 @@
-"""The single commands of a failover, on linked regions that have only state, keys and logs."""
+"""Linked regions with only state, keys and logs fail over and come home.
+
+They follow docs/runbook.md, and then the steps that `--help` gives for the single commands.
+"""
 
 import asyncio
 import contextlib
 import json
+import re
 from pathlib import Path
+
+import pytest
 
 from connectors.log import TopicSpec
 from tests.harness.cli import typed
-from tests.harness.markdown import fenced, shell_blocks
+from tests.harness.markdown import shell_blocks, transcript
 from tests.harness.repository import ROOT
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
 from tests.harness.waiting import pause_s, until
 
-PREPARATION = (ROOT / "docs/runbook.md").read_text().split("\n## Prepare")[1].split("\n## ")[0]
-SECTION = f"## Prepare{PREPARATION}\n" + (ROOT / "docs/reference/single-commands.md").read_text()
+PREPARATION = (ROOT / "docs/failover.md").read_text()
+RUNBOOK = (ROOT / "docs/runbook.md").read_text()
 ON = {"enabled": True}
 SETTINGS = LEAN | {"mirror": ON, "consensus": ON, "state": {"partition_count": 1}}
 
 
-class LinkedOperator:
-    """Types the section's `sh` blocks in their order."""
+@pytest.fixture(autouse=True)
+def _own_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
 
-    def __init__(self):
-        self.blocks = [block for _, block in shell_blocks(SECTION)]
 
-    async def types(self, exit_code=0):
-        code, output = await self._run(self.blocks.pop(0))
-        assert code == exit_code, output
-        return " ".join(output.split())
+def blocks_under(page, heading):
+    return [block for title, block in shell_blocks(page) if title == heading]
 
-    async def repeats(self):
-        block = self.blocks.pop(0)
 
-        async def succeeds():
-            await pause_s(2)
-            return (await self._run(block))[0] == 0
+async def steps_in_help(command, purpose):
+    """Return the commands that `--help` lists under the line which begins with `purpose`."""
+    text = (await typed(f"{command} --help")).output
+    return re.search(rf"{purpose}.*:\n((?: +dwcp .*\n)+)", text)[1]
 
-        await until(succeeds, 90, block)
 
-    async def _run(self, block):
-        output = ""
-        for line in block.strip().splitlines():
-            command, _, file = line.strip().removeprefix("dwcp ").partition(" > ")
-            result = await typed(command)
-            print(line, result.output, sep="\n")  # noqa: T201 - shown if the test fails
-            output += result.output
-            if file:
-                await asyncio.to_thread(Path(file).write_text, result.stdout)
-            if result.exit_code:
-                break
-        return result.exit_code, output
+async def run(block):
+    """Type lines until one fails; return the last exit code and all output."""
+    output = ""
+    for line in block.strip().splitlines():
+        command, _, file = line.strip().removeprefix("dwcp ").partition(" > ")
+        result = await typed(command)
+        print(line, result.output, sep="\n")  # noqa: T201 - shown if the test fails
+        output += result.output
+        if file:
+            await asyncio.to_thread(Path(file).write_text, result.stdout)
+        if result.exit_code:
+            break
+    return result.exit_code, " ".join(output.split())
+
+
+async def types(block, exit_code=0):
+    code, output = await run(block)
+    assert code == exit_code, output
+    return output
+
+
+async def repeats(block):
+    async def succeeds():
+        await pause_s(2)
+        return (await run(block))[0] == 0
+
+    await until(succeeds, 90, block)
 
 
 def reach_simulated_kafka(world, monkeypatch):
@@ -64,11 +81,12 @@ def reach_simulated_kafka(world, monkeypatch):
 
 async def work(region, index, wait="none"):
     """Write as a service does: an entry, a counter of the state, and two keys."""
+    initial = region.name[0]
     async with region.client() as client:
-        await client.append_log("scheduler", [(1, index, region.name.encode())], wait=wait)
+        await client.append_log("scheduler", [(1, index, initial.encode())], wait=wait)
         await client.add("jobs", {"/done": 1})
-        await client.keys.put("jobs/last", f"{region}{index}")
-        await client.keys.put(f"jobs/{region}{index}", 1)
+        await client.keys.put("jobs/last", f"{initial}{index}")
+        await client.keys.put(f"jobs/{initial}{index}", 1)
 
 
 async def holdings(region):
@@ -78,50 +96,89 @@ async def holdings(region):
         return writers, (await client.get("jobs")).document["done"], " ".join(keys)
 
 
-async def test_state_keys_and_logs_fail_over_and_come_home(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
-    operator = LinkedOperator()
-    async with World("ab", settings=SETTINGS, rare=Timers.FAUST | Timers.STREAMS) as world:
-        a, b = world
+@contextlib.asynccontextmanager
+async def after_the_loss(monkeypatch):
+    """Yield a world that was prepared as documented, and has lost eu-west with its last writes."""
+    names, rare = ("eu-west", "us-east"), Timers.FAUST | Timers.STREAMS
+    async with World(names, settings=SETTINGS, rare=rare) as world:
+        home, standby = world
         await world.start()
         reach_simulated_kafka(world, monkeypatch)
-        for region in world:
-            await typed(f"context add {region}", region.node)
-        await work(a, 1, wait="all")
-        await a.node.post("/logs/scheduler", {"failover": True})
-        await work(a, 2, wait="all")
-        await operator.types()
-        await operator.repeats()
+        (contexts,) = blocks_under(RUNBOOK, "Before you begin")
+        contexts = contexts.replace("https://eu.example.com:6066", home.node.url)
+        await types(contexts.replace("https://us.example.com:6066", standby.node.url))
+        await work(home, 1, wait="all")
+        await home.node.post("/logs/scheduler", {"failover": True})
+        await work(home, 2, wait="all")
+        for command, _ in transcript(PREPARATION):
+            if command.startswith("dwcp mirror add dwcp.log"):
+                await types(command)
+        await repeats(blocks_under(PREPARATION, "Readiness")[-1])
 
-        world.cut("a", "b")
-        await work(a, 3)
-        a.kill()
-        for slip in (
-            "promote '*' --from aa",
-            "promote orders --from a",
-            "failover --all --from aa",
-            "failback --all --from a",
-        ):
-            assert (await typed(f"mirror {slip} --to b --force")).exit_code == 3
-        assert "`dwcp log promote --all --from a --to b`" in await operator.types()
-        assert "staleness" in await operator.types()
-        assert "3 loaded" in await operator.types()
-        assert " ".join(fenced(SECTION, "text")[-1].split()) in await operator.types()
-        assert await holdings(b) == (b"aa", 2, "a1 a2 last")
-        await work(b, 3)
-        assert "scheduler b 2" in await operator.types()
+        world.cut(*names)
+        await work(home, 3)
+        home.kill()
+        yield world
+
+
+def stranded_entry():
+    return json.loads(Path("stranded-entries.jsonl").read_text())
+
+
+@pytest.mark.long("test_whole_failback.py")
+async def test_the_runbook_moves_state_keys_and_logs(monkeypatch):
+    status, failover = blocks_under(RUNBOOK, "Fail over")
+    plan, failback, readiness = blocks_under(RUNBOOK, "Fail back")
+    async with after_the_loss(monkeypatch) as world:
+        home, standby = world
+        await pause_s(20)
+        assert "dwcp failover --from eu-west --to us-east" in await types(status)
+        assert "Failed over" in await types(failover)
+        assert await holdings(standby) == (b"ee", 2, "e1 e2 last")
+        await work(standby, 3)
 
         world.heal()
-        await a.start()
-        await operator.repeats()
-        stranded = json.loads((tmp_path / "stranded-entries.jsonl").read_text())
-        assert stranded == {"epoch": 1, "term": 1, "index": 3, "data": "YQ=="}
-        await operator.types()
-        assert "jobs/last" in (await operator.types(exit_code=1)).rpartition("}")[2]
-        await work(a, 4, wait="all")
-        assert await holdings(a) == (b"aaba", 5, "a1 a2 a3 a4 b3 last")
-    assert operator.blocks == []
+        await home.start()
+        await repeats("dwcp state verify --region eu-west")
+        assert "--keep" in await types(plan, exit_code=1)  # both have changed jobs/last
+        assert stranded_entry()["index"] == 3
+        assert "Failed back" in await types(f"{failback.strip()} --keep us-east")
+        await work(home, 4, wait="all")
+        assert await holdings(home) == (b"eeue", 5, "e1 e2 e3 e4 last u3")
+        await repeats(readiness)
+
+
+async def test_the_single_commands_move_state_keys_and_logs(monkeypatch):
+    async with after_the_loss(monkeypatch) as world:
+        home, standby = world
+        for slip in (
+            "promote '*' --from eu-wset",
+            "promote orders --from eu-west",
+            "failover --all --from eu-wset",
+            "failback --all --from eu-west",
+        ):
+            await types(f"dwcp mirror {slip} --to us-east --force", exit_code=3)
+        promotion = await types(await steps_in_help("mirror promote", "To fail over"))
+        assert "`dwcp log promote --all --from eu-west --to us-east`" in promotion
+        assert "staleness" in await types("dwcp status --region us-east")
+        assert "3 loaded" in await types(await steps_in_help("kv load", "To fail over"))
+        promotion = await types(await steps_in_help("log promote", "To fail over"))
+        assert "scheduler: promoted to epoch 2, with the entries up to 2" in promotion
+        assert "eu-west does not answer, so any later entries" in promotion
+        assert await holdings(standby) == (b"ee", 2, "e1 e2 last")
+        await work(standby, 3)
+        assert "scheduler us-east 2" in await types("dwcp log list --region us-east")
+        await types("dwcp kv locks --region us-east")
+
+        world.heal()
+        await home.start()
+        await repeats("dwcp state verify --region eu-west")
+        await repeats(await steps_in_help("log promote", "To bring"))
+        assert stranded_entry() == {"epoch": 1, "term": 1, "index": 3, "data": "ZQ=="}
+        load = await types(await steps_in_help("kv load", "To bring"), exit_code=1)
+        assert "jobs/last" in load.rpartition("}")[2]
+        await work(home, 4, wait="all")
+        assert await holdings(home) == (b"eeue", 5, "e1 e2 e3 e4 last u3")
 
 
 async def test_a_forced_failover_that_names_the_wrong_region_is_refused():

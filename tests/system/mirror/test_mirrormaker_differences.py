@@ -219,7 +219,8 @@ def expected_differences():
 
 
 def test_the_guide_lists_each_setting_that_differs():
-    guide = (ROOT / "docs" / "mirrormaker.md").read_text().partition("## Differences from")[2]
+    page = (ROOT / "docs/reference/mirrormaker-files.md").read_text()
+    guide = page.partition("## Differences from")[2]
     names = {name for settings in expected_differences().values() for name in settings}
 
     assert [name for name in names if f"`{name}`" not in guide] == []
