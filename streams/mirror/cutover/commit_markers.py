@@ -5,6 +5,10 @@ the last offset, instead of comparing its position with the end, therefore never
 Debezium's schema history is such a reader. It skips an entry without a source and a position,
 so one empty entry, written without a transaction, lets it finish. DWCP does not write that entry
 itself: only the operator knows what reads a topic.
+
+Debezium 3.2 and Kafka Streams 4.4 are tested. By their source code, Karapace before its pull
+request 1355, Flink's bounded reads before FLINK-34470 and Spark's DStreams wait likewise. Streams,
+Connect, Faust, Spark SQL, `kcat -e`, and Confluent's and Apicurio's registries do not.
 """
 
 import shlex

@@ -1,4 +1,9 @@
-"""What one node contributes to `dwcp mirror verify`."""
+"""What one node contributes to `dwcp mirror verify`.
+
+It covers one hop, and what was copied since the last takeover, reversal, recreation or truncation.
+Other producers' records, skipped records and unequal compaction count as differences. The outage of
+an uncompacted topic that was mirrored back without transactions is not compared.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Final

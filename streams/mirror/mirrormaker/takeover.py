@@ -2,6 +2,9 @@
 
 The same search serves without its offsets, as when DWCP's own topics were deleted. Equal records do
 not make a topic ours, so that result is only offered to the operator.
+
+If MirrorMaker had crashed, and was resending more than the longest of `TAILS`, the rest is copied
+twice. A clean stop after it has caught up avoids that.
 """
 
 import asyncio

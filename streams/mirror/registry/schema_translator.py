@@ -2,6 +2,10 @@
 
 The target asks over the link what an id of the source's registry stands for, and registers that in
 its own: neither region has to reach the other's registry.
+
+Subjects and their references get the mirror topic's prefix, and a reference into another context,
+such as `:.shared:money`, becomes `eu-west.shared.money`. `metadata` and `ruleSet` are copied,
+except for `confluent:version` and the keys of encrypted fields. Earlier copies are never rewritten.
 """
 
 import asyncio
