@@ -13,9 +13,10 @@ import pytest
 
 from connectors.log import TopicSpec
 from tests.harness.cli import typed
-from tests.harness.markdown import shell_blocks, transcript
+from tests.harness.markdown import inline_code, shell_blocks, transcript
 from tests.harness.repository import ROOT
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
+from tests.harness.simulated.region_loss import protected_regions
 from tests.harness.waiting import pause_s, until
 
 PREPARATION = (ROOT / "docs/failover.md").read_text()
@@ -204,3 +205,22 @@ async def test_a_forced_failover_that_names_the_wrong_region_is_refused():
         assert await fail_over("b", a) == (400, 400)
         await b.node.post("/mirror", {"from": "c", "topic": "dwcp.log"})
         assert await fail_over("c", b) == (200, 200)
+
+
+@pytest.mark.long("test_mirror_transitions.py")
+async def test_a_topic_that_its_source_has_lost_is_copied_back():
+    page = (ROOT / "docs/rare-cases/mirror.md").read_text()
+    section = page.partition("## The source has lost a topic")[2].partition("\nUnder ")[0]
+    *steps, cutover = (
+        span.replace("eu-west", "a").replace("us-east", "b") for span in inline_code(section)
+    )
+    async with protected_regions() as loss:
+        loss.a.cluster.delete("orders")
+        del loss.a.cluster.group_offsets["billing"]  # as Kafka does with the topic's offsets
+        await pause_s(20)
+
+        await types("\n".join(steps))
+        await repeats(cutover)
+
+        assert loss.unread(loss.a, None, "orders") == "read unread"
+        assert loss.unread(loss.a, "billing", "orders") == "unread"
