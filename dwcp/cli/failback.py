@@ -93,6 +93,10 @@ def failback(**options: Any) -> None:
     waits for their consumers to stop. Keys and logs follow them. It is safe to repeat.
 
     Stop the services that use the keys and logs before, and start them at home afterwards.
+
+    The saved files are JSON lines, and none is overwritten. A record has its topic, partition,
+    offset, timestamp, key, value and headers. Bytes that are not UTF-8 appear as {"base64": "..."}.
+    The value of a tombstone or a deleted key is null.
     """
     options |= {name: region_of_alias(options[name]) for name in ("source", "target")}
     screen = Screen()
