@@ -4,7 +4,7 @@
 
 Stock clients: a producer writes numbered records to `orders` of `eu-west`, a consumer group reads
 them there, or their copy in `us-east`. With DWCP, each change runs the commands of
-`docs/failover.md`. MirrorMaker 2 carries the group's offsets by its checkpoints, each second, with
+`docs/cutover.md`. MirrorMaker 2 carries the group's offsets by its checkpoints, each second, with
 a sync for each batch (`offset.lag.max=0`); it has `SETTLE_S` for that once the consumer has ended.
 
 The age of a synced offset (see `offset_ages`) is measured before the home is lost.

@@ -1,4 +1,4 @@
-"""`promote` and `reverse`, as docs/failover.md describes them. In virtual time.
+"""`promote` and `reverse`, as their `--help` describes them. In virtual time.
 
 East has the topic `t`, and west mirrors it under the same name.
 """

@@ -99,7 +99,7 @@ class Flows:
         await self.restart()
 
     async def fail_over(self, topics="*", _groups="*"):
-        """Follow "Lose a region" of the runbook."""
+        """Fail over as `dwcp mirror promote --help` says."""
         forced = {"from": "east", "force": True}
         await self.post("west", "/mirror/promote", forced | {"topic": topics})
         selection = await self.post("west", "/mirror/failover?dry_run=true", forced | {"all": True})

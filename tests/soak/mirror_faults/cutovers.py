@@ -60,7 +60,7 @@ class CutoverSequence(Sequence):
         super().move_group()
 
     def switch(self):
-        """The planned move of docs/failover.md."""
+        """The planned move of docs/cutover.md."""
         if self.home[0] is self.oracle.source:
             self.move_group()
         with self._produce_fault(self.oracle.target, "promote") as until_struck:

@@ -1,4 +1,4 @@
-"""The group moves of `docs/failover.md`, with stock clients under load."""
+"""The group moves of `docs/cutover.md`, with stock clients under load."""
 
 import asyncio
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Real Debezium moves to another cluster, as docs/rare-cases/mirror.md describes."""
+"""Real Debezium moves to another cluster, as docs/mirror.md describes."""
 
 import shlex
 import shutil
