@@ -10,7 +10,7 @@ HINT: Final = "`dwcp topics --help` lists the ways out"
 class LogTroubleError(DwcpError):
     """A partition's log is not what it was: nothing of it goes on before a human has decided.
 
-    The ways out are in docs/rare-cases/state.md.
+    The ways out are in docs/recovery/state.md.
     """
 
     def __init__(self, topic: str, partition: int, text: str) -> None:

@@ -3,6 +3,7 @@
 import itertools
 import re
 import shlex
+import textwrap
 
 _BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 _INDENTED = re.compile(r"^    (.*)$", re.MULTILINE)
@@ -30,7 +31,7 @@ def saved_files(text):
 
 def transcript(text):
     """Return (command, expected output) for each prompt in the `console` blocks."""
-    session = "".join(fenced(text.replace("\\\n", ""), "console"))
+    session = "".join(map(textwrap.dedent, fenced(text.replace("\\\n", ""), "console")))
     steps = re.split(r"^\$ ", session, flags=re.MULTILINE)[1:]
     return [tuple(part.strip() for part in step.split("\n", 1)) for step in steps]
 

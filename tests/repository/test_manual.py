@@ -20,13 +20,30 @@ GUIDES: Final = [
 ]
 # The tests that type a page's `sh` blocks.
 TYPED_BY: Final = {
+    "docs/erasure.md": ["tests/simulation/network/test_security_guides.py"],
+    "docs/failover.md": [
+        "tests/soak/test_runbook.py",
+        "tests/simulation/network/test_linked_runbook.py",
+    ],
     "docs/kubernetes.md": ["tests/system/programs/test_kubernetes_guide.py"],
-    "docs/runbook.md": ["tests/soak/test_runbook.py"],
+    "docs/mirrormaker.md": ["tests/soak/test_runbook.py"],
+    "docs/recovery/state.md": ["tests/soak/test_disk_restore.py"],
+    "docs/residency.md": ["tests/simulation/network/test_security_guides.py"],
+    "docs/runbook.md": [
+        "tests/soak/test_runbook.py",
+        "tests/simulation/network/test_linked_runbook.py",
+    ],
     "docs/scaling.md": [
         "tests/simulation/network/test_scaling_guide.py",
         "tests/system/programs/test_first_hour.py",
     ],
+    "docs/security.md": ["tests/simulation/network/test_security_guides.py"],
+    "docs/services/faust.md": ["tests/system/programs/test_service_guides.py"],
+    "docs/services/moving-vms.md": ["tests/system/programs/test_raft_and_move_guides.py"],
+    "docs/services/raft.md": ["tests/system/programs/test_raft_and_move_guides.py"],
+    "docs/services/testing.md": ["tests/system/programs/test_service_guides.py"],
     "docs/sizing.md": ["tests/soak/test_growth.py"],
+    "docs/tables.md": ["tests/simulation/test_table_standby.py"],
 }
 UNTYPED_LANGUAGES: Final = {"", "bash", "shell"}
 

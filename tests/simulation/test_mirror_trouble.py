@@ -81,7 +81,7 @@ async def test_a_topic_that_was_made_anew(copying):
     row = copying.row()
     assert (row["state"], row["reason"].partition(":")[0]) == ("stopped", "TopicRecreated")
     assert "`dwcp mirror resume orders --from east --to west --at earliest`" in row["reason"]
-    assert "rare-cases/state" not in row["reason"]
+    assert "recovery/state" not in row["reason"]
     assert copying.copied(("east.payments", 0)) == "later"
 
     await copying.decide("earliest")

@@ -16,7 +16,7 @@ from tests.harness.servers import call
 from tests.harness.stock import StockKafka
 
 ADD = b'{"entity": "vm", "add": {"/n": 1}}'
-PAGE = (ROOT / "docs/rare-cases/state.md").read_text()
+PAGE = (ROOT / "docs/recovery/state.md").read_text()
 
 
 def documented_steps(restored, peer):

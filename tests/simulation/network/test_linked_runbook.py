@@ -209,7 +209,7 @@ async def test_a_forced_failover_that_names_the_wrong_region_is_refused():
 
 @pytest.mark.long("test_mirror_transitions.py")
 async def test_a_topic_that_its_source_has_lost_is_copied_back():
-    page = (ROOT / "docs/rare-cases/mirror.md").read_text()
+    page = (ROOT / "docs/recovery/mirror.md").read_text()
     section = page.partition("## The source has lost a topic")[2].partition("\nUnder ")[0]
     *steps, cutover = (
         span.replace("eu-west", "a").replace("us-east", "b") for span in inline_code(section)
