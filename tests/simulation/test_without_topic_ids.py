@@ -2,8 +2,11 @@
 
 import pytest
 
+from connectors.memory.log import MemoryLog
 from connectors.topic_ids import NO_TOPIC_ID
+from streams import topics
 from streams.mirror.groups.homes import Home
+from streams.state.admin.offset_reset import accept
 from tests.harness.simulated.mirror_clusters import COPY, SOURCE
 from tests.harness.simulated.mirror_commands import (
     mirrored,
@@ -13,6 +16,7 @@ from tests.harness.simulated.mirror_commands import (
     verdict,
     verify,
 )
+from tests.harness.simulated.nodes.world import LEAN, Timers, World
 from tests.harness.waiting import pause_s
 
 
@@ -149,3 +153,23 @@ async def test_a_failback_after_an_upgrade(regions, upgraded):
     await pause_s(15)
     await reverse(regions)
     assert (verdict(regions.source), regions.read(regions.east)) == (("up",), "a b c")
+
+
+async def test_accepting_state_topics_that_gained_ids_applies_no_change_twice():
+    async with World(["east"], settings=LEAN, rare=Timers.BESIDE_STATE) as world:
+        east = world["east"]
+        set_ids(east.cluster, has_ids=False)
+        await world.start()
+        async with east.client() as dwcp:
+            await dwcp.add("host-1", {"/boots": 3})
+        (node,) = east.nodes
+        await node.stop()
+
+        set_ids(east.cluster, has_ids=True)
+        for partition, _ in enumerate(east.cluster.offsets(topics.STATE)):
+            await accept(MemoryLog(east.cluster), "east", partition, {})
+        await east.start()
+
+        async with east.client() as dwcp:
+            written = await dwcp.add("host-1", {"/boots": 1})
+            assert (await dwcp.get("host-1", token=written)).document == {"boots": 4}

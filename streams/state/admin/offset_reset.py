@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from connectors.log import Headers, Log, NewRecord
 from connectors.records import records_until
+from connectors.topic_ids import may_be_same
 from schemas.errors import ConfigError
 from schemas.registry import Record, decode_event
 from streams import topics
@@ -106,7 +107,7 @@ async def _look(
     manifest = decode_event(notes[MANIFEST_KEY])[1] if MANIFEST_KEY in notes else None
     known, trouble = (json.loads(notes.get(key, "{}")) for key in (LOGS_KEY, TROUBLE_KEY))
     ids = await log_.topic_ids(APPLIED)
-    recreated = {topic for topic in known if known[topic] != ids[topic]}
+    recreated = {topic for topic in known if not may_be_same(known[topic], ids[topic])}
     own, replica = bounds[topics.STATE], bounds[topics.REPLICA]
     if topics.STATE in recreated:  # all that it holds is new
         bounds[topics.STATE] = own._replace(end=own.start)
