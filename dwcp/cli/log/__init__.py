@@ -18,4 +18,4 @@ Examples:
 """,
 )
 def log() -> None:
-    """List, read and take over the consensus logs of services."""
+    """List, read and promote service logs, such as Raft's."""
