@@ -124,7 +124,7 @@ func (o WriteOptions) header() (http.Header, error) {
 	}
 	if o.If.header != "" {
 		if o.If.value == "" {
-			return nil, errors.New("dwcp: Unchanged needs an ETag: read the entity with Get, from a node of 0.4.0 or later")
+			return nil, errors.New("dwcp: Unchanged needs an ETag: read the entity with Get, because queries have none")
 		}
 		header.Set(o.If.header, o.If.value)
 	}

@@ -20,9 +20,7 @@ from transport.session.events import Event
 ATTEMPT_S: Final = 0.5  # then another one begins
 ATTEMPTS_MAX: Final = 8  # at the same time
 _NS: Final = 1_000_000_000
-_WRONG_PORT: Final = (
-    "something else may answer there: give `peers` the port of the peer's link.listen"
-)
+_WRONG_PORT: Final = "check that the peer runs, and that `peers` has the port of its link.listen"
 
 Place = tuple[int, int, int, Any]  # family, kind, protocol, address
 

@@ -341,7 +341,7 @@ def _headers(options: WriteOptions) -> dict[str, str]:
     if "if_match" in options:  # also None or "": the caller relies on a condition
         etag = headers["If-Match"] = options["if_match"]
         if not _is_header(etag):
-            raise invalid("if_match", etag, "give the etag of a get from a node of 0.4.0 or later")
+            raise invalid("if_match", etag, "give the etag from `get`; queries have none")
         if options.get("if_absent"):
             raise invalid("if_match", etag, "give either if_match or if_absent")
     if "idempotency_key" in options:

@@ -203,7 +203,7 @@ class Queries:
     ) -> Json:
         """Ask any one node of a region; raises QueryError."""
         if not self.reaches(region):
-            raise QueryError(f"there is no link from {region}, or its nodes run an older release")
+            raise QueryError(f"there is no link from {region}: see `dwcp status`")
         return await self._clients[region][-1].ask(kind, arguments, timeout_s)
 
     async def ask_all(

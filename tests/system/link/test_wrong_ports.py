@@ -14,7 +14,7 @@ from tests.harness.links import WAIT_S, Region, shipping
 from tests.harness.waiting import until
 from transport.aio.node_finder import NodeFinder
 
-HINT = "something else may answer there"
+HINT = "`peers` has the port of its link.listen"
 MISMATCH = "one side encrypts and the other does not"
 
 
