@@ -10,7 +10,7 @@ Options:
     --stop-timeout-s S  Seconds between SIGTERM and SIGKILL; 10 if not given.
     --report-pid        Write the command's pid and a newline to standard input, a socket.
     --whole-group       Signals go to all processes of the command, and none of them stays behind
-                        when it was stopped.
+                        when it was stopped. See `signal_command`.
     --detach            No leash: start the command in a session of its own, print its pid, end.
 
 An owner that forks without exec shares the leash with its children: it then ends with the last.
@@ -26,7 +26,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 _LEASH = 0
 _READ_BYTES = 4096
@@ -34,6 +34,7 @@ _PR_SET_PDEATHSIG = 1
 _CANNOT_RUN = 126
 _NOT_FOUND = 127
 _PASSED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+_SEARCHES_MAX = 10
 
 
 def guarded(command: Sequence[str], *options: str) -> list[str]:
@@ -117,18 +118,78 @@ def _watch(child: subprocess.Popen[bytes], wake_read: int, options: argparse.Nam
             asked.append(signal.SIGTERM)
         for number in asked:
             if options.whole_group:
-                _signal_group(child.pid, number)
+                signal_command(child.pid, os.getpid(), number)
             else:
                 child.send_signal(number)
         if asked and kill_at_s is None:
             is_stopped = True
             kill_at_s = time.monotonic() + options.stop_timeout_s
         elif kill_at_s is not None and time.monotonic() >= kill_at_s:
-            _signal_group(child.pid, signal.SIGKILL)
+            if options.whole_group:
+                signal_command(child.pid, os.getpid(), signal.SIGKILL)
+            else:
+                _signal_group(child.pid, signal.SIGKILL)
             kill_at_s = None
     if is_stopped and options.whole_group:
-        _signal_group(child.pid, signal.SIGKILL)
+        signal_command(child.pid, os.getpid(), signal.SIGKILL)
     return code
+
+
+def signal_command(pid: int, guard_pid: int, number: int) -> None:
+    """Signal the command's process group and, on Linux, the further ones that it has made.
+
+    A script's `timeout` makes one, for example. A session that the command has made, as a second
+    guard does, gets only the signals that its parent cannot pass on. A daemon that has left both
+    its parent and the session is out of reach, and so are another user's processes.
+    """
+    signalled: set[int] = set()
+    # A process can make a group while we search, until it is halted.
+    for _ in range(_SEARCHES_MAX if number in {signal.SIGSTOP, signal.SIGKILL} else 1):
+        groups = _groups_under(guard_pid, with_other_sessions=number not in _PASSED_ON)
+        new_groups = (groups | {pid}) - signalled
+        if not new_groups:
+            return
+        # Older groups halt first and go on last, so that no shell sees its job halted.
+        for group in sorted(new_groups, reverse=number == signal.SIGCONT):
+            try:
+                _signal_group(group, number)
+            except PermissionError:
+                if group == pid:
+                    raise
+        signalled |= new_groups
+
+
+def _groups_under(guard_pid: int, *, with_other_sessions: bool) -> set[int]:
+    """Return the process groups of the session that the guard leads, except its own."""
+    members: list[int] = []
+    children: dict[int, list[int]] = {}
+    group_of: dict[int, int] = {}
+    for pid, parent, group, session in _processes():
+        group_of[pid] = group
+        if session == guard_pid:
+            members.append(pid)
+        elif with_other_sessions:
+            children.setdefault(parent, []).append(pid)
+    groups = set()
+    while members:
+        pid = members.pop()
+        groups.add(group_of[pid])
+        members += children.pop(pid, [])
+    return groups - {guard_pid}
+
+
+def _processes() -> Iterator[tuple[int, int, int, int]]:
+    """Yield each process's id, parent, group and session; nothing outside Linux."""
+    if sys.platform != "linux" or os.path.realpath("/proc/self") != f"/proc/{os.getpid()}":
+        return  # the ids in another namespace's /proc are not ours
+    for pid in filter(str.isdigit, os.listdir("/proc")):  # noqa: PTH208 - pathlib loads slowly
+        try:
+            with open(f"/proc/{pid}/stat", "rb") as stat:  # noqa: PTH123
+                after_name = stat.read().rpartition(b")")[2]
+        except OSError:  # it has ended
+            continue
+        parent, group, session = map(int, after_name.split()[1:4])
+        yield int(pid), parent, group, session
 
 
 def _signal_group(group: int, number: int) -> None:

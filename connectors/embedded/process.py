@@ -8,7 +8,7 @@ import socket
 from collections.abc import Sequence
 from typing import Any, Final, Self
 
-from connectors.embedded.guard import guarded
+from connectors.embedded.guard import guarded, signal_command
 
 _PID_BYTES_MAX: Final = 32
 _GUARD_MARGIN_S: Final = 2.0
@@ -21,11 +21,18 @@ class GuardedProcess:
     """
 
     def __init__(
-        self, guard: asyncio.subprocess.Process, leash: socket.socket, pid: int, timeout_s: float
+        self,
+        guard: asyncio.subprocess.Process,
+        leash: socket.socket,
+        pid: int,
+        timeout_s: float,
+        *,
+        is_whole_group: bool,
     ) -> None:
         self._guard = guard
         self._leash = leash
         self._stop_timeout_s = timeout_s
+        self._is_whole_group = is_whole_group
         self._is_suspended = False
         self.pid: Final = pid
         """Process id of the command itself, not of its guard."""
@@ -75,7 +82,7 @@ class GuardedProcess:
         if not pid_line:
             leash.close()
             raise OSError(f"cannot run {command[0]}: exit code {await guard.wait()}")
-        return cls(guard, leash, int(pid_line), stop_timeout_s)
+        return cls(guard, leash, int(pid_line), stop_timeout_s, is_whole_group=is_whole_group)
 
     @property
     def stdout(self) -> asyncio.StreamReader | None:
@@ -98,7 +105,7 @@ class GuardedProcess:
         return self._is_suspended
 
     def suspend(self) -> None:
-        """Halt the command's process group, in a way that it cannot ignore."""
+        """Halt the command's processes, in a way that it cannot ignore."""
         self._is_suspended = True
         self._signal_group(signal.SIGSTOP)
 
@@ -142,5 +149,8 @@ class GuardedProcess:
                 os.kill(self.pid, signal.SIGKILL)
 
     def _signal_group(self, number: signal.Signals) -> None:
+        if self._is_whole_group:
+            signal_command(self.pid, self._guard.pid, number)
+            return
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.pid, number)

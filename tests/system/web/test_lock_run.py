@@ -7,7 +7,7 @@ import pty
 import shlex
 import signal
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
 import pytest
@@ -59,6 +59,14 @@ async def test_nothing_that_a_command_started_outlives_its_lock(nodes: list[WebN
     assert shown["groups"][0]["locks"] == []
 
 
+def lock_run(name: str, url: str) -> list[str]:
+    return [sys.executable, "-m", "dwcp", "lock", "run", name, "--url", url, "--"]
+
+
+# A script's `timeout` moves itself and its command into a new process group.
+SCRIPT_WITH_TIMEOUT = ["sh", "-c", 'timeout 100 "$@"; exit', "script"]
+
+
 class Shell:
     """An interactive shell on a terminal of its own, with job control."""
 
@@ -78,15 +86,22 @@ class Shell:
         work = self._folder / "work"
         return work.read_text() if work.exists() else ""
 
-    async def suspend_worker(self, url: str) -> str:
-        """Run a job under a lock, whose child works until Ctrl-Z; return what it has done."""
+    def worker_pid(self) -> int:
+        return int((self._folder / "pid").read_text())
+
+    async def start_worker(self, url: str, wrapper: Sequence[str]) -> None:
+        """Run a job under a lock, whose child works for a minute or so."""
         script = (
-            "trap '' TSTP; trap 'echo cleanup >> work; exit 9' TERM; "
-            "while :; do echo step >> work; sleep 0.01; done & wait"
+            "echo $$ > pid; trap '' TSTP; trap 'echo cleanup >> work; exit 9' TERM; "
+            "for _ in $(seq 6000); do echo step >> work; sleep 0.01; done & wait"
         )
-        words = ["-m", "dwcp", "lock", "run", "backup", "--url", url, "--", "sh", "-c", script]
-        self.type(f"{shlex.join([sys.executable, *words])}\n")
+        words = [*lock_run("backup", url), *wrapper, "sh", "-c", script]
+        self.type(f"{shlex.join(words)}\n")
         await until(self.work_done, 60, "the job's start")
+
+    async def suspend_worker(self, url: str, wrapper: Sequence[str] = ()) -> str:
+        """Let a worker run until Ctrl-Z; return what it has done."""
+        await self.start_worker(url, wrapper)
         return await self.press_ctrl_z()
 
     async def press_ctrl_z(self) -> str:
@@ -138,3 +153,32 @@ async def test_a_command_whose_lock_passed_on_during_ctrl_z_never_runs_again(nod
     assert "locks/backup was lost while the command was suspended" in shell.shown
     assert shell.work_done() == work
     assert (await nodes[0].get("/kv/locks/backup"))[1]["value"] == "the next holder"
+
+
+async def test_ctrl_c_ends_what_a_script_runs_under_timeout(nodes, shell):
+    await shell.start_worker(nodes[0].url, SCRIPT_WITH_TIMEOUT)
+
+    shell.type("\x03")
+    shell.type('echo "exit code $?"\n')
+    await until(lambda: shell.shows("exit code 143"), 30, "the job's end")
+
+    work = shell.work_done()
+    await pause_s(0.3)
+    assert shell.work_done() == work
+
+
+@pytest.mark.parametrize("inner", ["timeout", "second lock"])
+async def test_job_control_reaches_the_command_s_other_process_groups(nodes, shell, inner):
+    url = nodes[0].url
+    wrapper = SCRIPT_WITH_TIMEOUT if inner == "timeout" else lock_run("second", url)
+    work = await shell.suspend_worker(url, wrapper)
+
+    shell.type("fg\n")
+    await until(lambda: shell.work_done() != work, 30, "more work")
+    work = await shell.press_ctrl_z()
+    await nodes[0].post("/kv/locks/backup", {"value": "the next holder"})
+    shell.type('fg; echo "exit code $?"\n')
+    await until(lambda: shell.shows("exit code 3"), 30, "the job's end")
+
+    await until(lambda: not is_running(shell.worker_pid()), 10, "the worker's end")
+    assert shell.work_done() == work
