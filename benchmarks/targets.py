@@ -53,7 +53,8 @@ PATHS: Final = {
     "far": LinkShape(100, 500, LOSS),
     "fast": LinkShape(500, 100, LOSS),
 }
-WAITS_MS: Final = ((25, 1_000), (1_000, 1_000), (2_000, 5_000))  # see `overheads`; defaults first
+# See `overheads`; the defaults first.
+WAITS_MS: Final = ((25, 1_000, 35), (25, 1_000, 250), (1_000, 1_000, 35), (2_000, 5_000, 35))
 
 Json = dict[str, Any]
 
@@ -143,10 +144,10 @@ def main() -> None:
     parser.add_argument(
         "--waits-ms",
         type=int,
-        nargs=2,
+        nargs=3,
         action="append",
-        metavar=("FLUSH", "HEARTBEAT"),
-        help="the link's settings for `overheads`; may be repeated",
+        metavar=("FLUSH", "HEARTBEAT", "ROUND"),
+        help="link.flush_ms, link.heartbeat_ms and state.round_ms for `overheads`; may be repeated",
     )
     parser.add_argument("--json", action="store_true")
     options: argparse.Namespace = parser.parse_args()
@@ -395,18 +396,19 @@ def keys() -> Iterator[Target]:
     yield target.noting(found).at_rates(by_rate)
 
 
-def overheads(seconds: int, waits_ms: Iterable[tuple[int, int]]) -> Iterator[Target]:
-    """Measure both overheads with these `link.flush_ms` and `link.heartbeat_ms`, and the delay."""
+def overheads(seconds: int, waits_ms: Iterable[tuple[int, int, int]]) -> Iterator[Target]:
+    """Measure both overheads and the delay, with each flush, heartbeat and round time."""
 
     def delay(median_ms: float, p99_ms: float) -> str:
         return f"a change is visible at the peer after {median_ms:.0f} ms, p99 {p99_ms:.0f} ms"
 
-    for flush_ms, heartbeat_ms in waits_ms:
+    for flush_ms, heartbeat_ms, round_ms in waits_ms:
         link = {"flush_ms": flush_ms, "heartbeat_ms": heartbeat_ms, "silence_ms": 5 * heartbeat_ms}
-        config = {"link": link}
+        config = {"link": link, "state": {"round_ms": round_ms}}
         before, after = asyncio.run(_steady_counters(config, seconds))
         text = delay(*median_and_p99_ms(before["visible"], after["visible"]))
         name = "communication overhead with " + ", ".join(f"link.{k} {v}" for k, v in link.items())
+        name += f", state.round_ms {round_ms}"
         yield Target(name, text, _overhead(before, after), most=OVERHEAD_MAX, note=UNSENT)
 
         # The log of keys is a mirrored topic.
