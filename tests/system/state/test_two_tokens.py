@@ -177,6 +177,7 @@ CALLS = {
         "query": lambda client, _: first(client.query("tick")),
         "follow": lambda client, _: first(client.follow("tick")),
         "renew": lambda client, _: client.renew("py", 600),
+        "write": lambda client, _: client.write([{"entity": "py", "add": {"/writes": 1}}]),
         "health": health,
         "shape_link": lambda client, _: client.shape_link("west", pacing_mbit_s=80),
         "link_shapes": link_shapes,
