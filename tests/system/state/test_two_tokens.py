@@ -46,7 +46,7 @@ COMMANDS = [
     ("state get vm", 0, "owner"),
     ("state dump", 0, "vm"),
     ("state dump --complete", 0, "vm"),
-    ("state restore changes.jsonl --config {config} --url {east}", 3, ""),
+    ("state restore north.jsonl --config {config} --url {east}", 3, ""),
     ("federation sync vm", 0, "west"),
     ("state verify", 0, "west"),
     ("state watch --prefix tick --count 1", 0, "tick"),
@@ -365,6 +365,7 @@ def test_every_command_and_call_works_under_two_tokens(regions, methods, tmp_pat
         monkeypatch.setenv(f"DWCP_{name.upper()}", token)
     (tmp_path / "changes.jsonl").write_text('{"entity": "produced", "document": {}}\n')
     (tmp_path / "keys.jsonl").write_text('{"key": "jobs/loaded", "value": 1}\n')
+    (tmp_path / "north.jsonl").write_text('{"entity": "vm", "document": {}, "region": "north"}\n')
     prepare(regions)
     places = {name: region.url for name, region in regions.items()}
     places |= {"config": east.config, **TOKENS}
