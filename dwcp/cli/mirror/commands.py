@@ -139,13 +139,13 @@ def add(
     url = region_url(target, url)
     if not (options["yes"] or options["as_json"]) and terminal.is_at_terminal():
         _pause_before_renaming(rule, url, access)
-    found = asyncio.run(post_json(url, "/mirror", rule, access))
+    added = asyncio.run(post_json(url, "/mirror", rule, access))
     if options["as_json"]:
-        emit_json(found)
+        emit_json(added)
     else:
-        copied = f"{found['topic']} of {source} will be copied to {found['target']} in {target}"
+        copied = f"{added['topic']} of {source} will be copied to {added['target']} in {target}"
         console.print(f"{copied}; `dwcp mirror status` shows how far it is")
-        _show_warnings(found)
+        _show_warnings(added)
 
 
 def _pause_before_renaming(fields: dict[str, Any], url: str, access: NodeAccess) -> None:
