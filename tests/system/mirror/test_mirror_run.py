@@ -361,7 +361,7 @@ def test_it_loads_and_creates_only_what_it_uses_and_leads_the_last_release(two_c
             assert offered(released) <= answers
             new.process.terminate()
             write_and_wait(released)
-    assert new.process.returncode == 0
+        assert new.process.wait(60) == 0  # a second SIGTERM would kill it while Python exits
 
 
 async def test_state_topics_are_created_later_only_if_they_fit(two_clusters):

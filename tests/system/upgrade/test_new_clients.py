@@ -30,7 +30,7 @@ async def test_python_writes_once_and_refuses_what_the_node_would_ignore(url):
         for call, text in [
             (dwcp.add("vm", {"/n": 1}, if_absent=True), "upgrade"),
             (dwcp.add("vm", {"/n": 1}, idempotency_key="mine"), "upgrade"),
-            (dwcp.add("vm", {"/n": 1}, if_match=read.etag), "0.4.0"),
+            (dwcp.add("vm", {"/n": 1}, if_match=read.etag), "give the etag"),
             (dwcp.add("vm", {"/n": 1}, ttl_s=30), "ttl_s"),
             (anext(dwcp.query(where={"/n": 7})), "upgrade"),
             (anext(dwcp.watch(where={"/n": 7}, start="start")), "upgrade"),
