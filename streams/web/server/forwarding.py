@@ -12,6 +12,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mappi
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from http import HTTPStatus
+from types import SimpleNamespace
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
 
@@ -272,15 +273,16 @@ class Forwarder:
         Raises:
             OutcomeUnknownError: Its answer never came.
         """
+        sent = asyncio.Event()
         try:
             async with self._ask_node(
-                Addressee(url), "POST", "/state", json=body, headers=headers
+                Addressee(url), "POST", "/state", json=body, headers=headers, trace_request_ctx=sent
             ) as answer:
                 found: dict[str, Any] = await answer.json()
             is_unwritten = not answer.ok and found["error"]["reason"] in _UNWRITTEN
-        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
-            return None
         except (aiohttp.ClientError, TimeoutError, ValueError, LookupError, TypeError) as error:
+            if not sent.is_set():  # it refused to connect, was silent, or was replaced meanwhile
+                return None
             raise OutcomeUnknownError(f"{url}: {error}") from error
         return None if is_unwritten else (answer.status, found)
 
@@ -396,10 +398,13 @@ class Forwarder:
         """
         if self._session is None:
             timeout = aiohttp.ClientTimeout(total=None, connect=CONNECT_S, sock_read=SILENCE_S)
+            tracing = aiohttp.TraceConfig()
+            tracing.on_request_headers_sent.append(_note_sent)
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(limit=0),
                 timeout=timeout,
                 read_bufsize=LINE_BYTES_MAX,
+                trace_configs=[tracing],
             )
         ours, context = self._neighbours, self._neighbours.context()
         token = ours.token() if method == "GET" else ours.write_token()
@@ -417,6 +422,12 @@ class Forwarder:
             ssl=context if context is not None else True,
             allow_redirects=False,
         )
+
+
+async def _note_sent(_session: object, context: SimpleNamespace, _headers: object) -> None:
+    """Set a request's event, if it has one. aiohttp calls this before it writes the first byte."""
+    if context.trace_request_ctx is not None:
+        context.trace_request_ctx.set()
 
 
 def _asking_region(call: Call) -> dict[str, str]:

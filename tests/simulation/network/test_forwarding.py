@@ -2,9 +2,11 @@
 
 import asyncio
 
-from aiohttp import web
+import pytest
+from aiohttp import TCPConnector, web
 from aiohttp.test_utils import TestServer
 
+from schemas.errors import OutcomeUnknownError
 from streams.ownership.assignment import Owner
 from streams.web.api.mirror import STATUS
 from streams.web.server.forwarding import Forwarder, Neighbours
@@ -39,3 +41,30 @@ async def test_a_neighbour_that_is_frozen_is_left_out() -> None:
         await forwarder.close()
         for server in servers:
             await server.close()
+
+
+@pytest.fixture
+async def forwarder():
+    """Its group has no other member, so any node that it asks has been replaced."""
+    forwarder = Forwarder(Neighbours("ours"))
+    yield forwarder
+    await forwarder.close()
+
+
+async def never_answer(*_arguments, **_options):
+    await asyncio.Event().wait()
+
+
+async def test_a_write_that_never_reached_a_replaced_node_may_be_sent_again(forwarder, monkeypatch):
+    monkeypatch.setattr(TCPConnector, "connect", never_answer)  # as a deleted pod's address does
+
+    assert await forwarder.post("http://127.0.0.1:6066", {"changes": []}) is None
+
+
+async def test_a_write_that_has_reached_a_replaced_node_has_an_unknown_outcome(forwarder):
+    app = web.Application()
+    app.router.add_post("/state", never_answer)
+
+    async with TestServer(app) as server:
+        with pytest.raises(OutcomeUnknownError, match="replaced"):
+            await forwarder.post(str(server.make_url("")), {"changes": []})
