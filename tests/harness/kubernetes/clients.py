@@ -20,6 +20,7 @@ from tests.harness.waiting import pause_s
 ENTITY_COUNT = 48  # so that every partition has some
 ERRORS_SHOWN = 3
 PAUSE_S = 0.1
+CONNECT_S = 3  # the address of a deleted pod refuses no connection
 KILLED_NODE_WAIT_S = 7.5  # of a write; see "Losing a machine" in docs/benchmarks.md
 READ_TOKEN, WRITE_TOKEN = TOKENS["DWCP_READ_TOKEN"], TOKENS["DWCP_WRITE_TOKEN"]
 
@@ -43,9 +44,9 @@ class Disturbance:
         yield
         self.waits_s[kind] = max(time.monotonic() - began_s, self.waits_s.get(kind, 0))
 
-    def assert_harmless(self, allowed: str | None = None) -> None:
-        """Assert short waits, and no error but those with `allowed` in their text."""
-        errors = [error for error in self.errors if allowed is None or allowed not in error]
+    def assert_harmless(self, allowed: tuple[str, ...] = ()) -> None:
+        """Assert short waits, and no error but those that contain an `allowed` text."""
+        errors = [error for error in self.errors if not any(text in error for text in allowed)]
         assert not errors, errors
         assert self.longest_wait_s <= KILLED_NODE_WAIT_S, self.waits_s
 
@@ -80,8 +81,9 @@ class _Load:
 
     async def around(self, change: Callable[[], object], reader_url: str) -> Disturbance:
         connector = aiohttp.TCPConnector(force_close=True, ssl=self._context or True)
+        timeout = aiohttp.ClientTimeout(total=300, sock_connect=CONNECT_S)
         async with (
-            aiohttp.ClientSession(self._url, connector=connector) as self._session,
+            aiohttp.ClientSession(self._url, connector=connector, timeout=timeout) as self._session,
             self._connect(self._url) as self._client,
             self._client.keys.lock(self._prefix, holder="tests") as lock,
         ):

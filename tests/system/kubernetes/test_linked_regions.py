@@ -127,8 +127,9 @@ def test_a_mistyped_upgrade_returns_to_the_last_release(west, loaded):
 def test_an_upgrade_takes_the_last_releases_values(west, loaded):
     disturbance = loaded(f"upgrade from {PREVIOUS_VERSION}", lambda: west.upgrade(TODAYS_IMAGE))
 
-    # Its pods stop without a pause, so the Service may still send them a connection.
-    disturbance.assert_harmless(allowed="Cannot connect")
+    # Its pods stop without a pause, so the Service may still send them a connection. That is
+    # refused while the pod exists, and gets no answer once it is deleted.
+    disturbance.assert_harmless(allowed=("Cannot connect", "Connection timeout"))
     assert PREVIOUS_VERSION not in west.kubectl("exec", "dwcp-0", "--", "dwcp", "--version")
 
 
