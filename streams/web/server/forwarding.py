@@ -281,7 +281,7 @@ class Forwarder:
                 found: dict[str, Any] = await answer.json()
             is_unwritten = not answer.ok and found["error"]["reason"] in _UNWRITTEN
         except (aiohttp.ClientError, TimeoutError, ValueError, LookupError, TypeError) as error:
-            if not sent.is_set():  # it refused to connect, was silent, or was replaced meanwhile
+            if not sent.is_set():  # no connection was made, so the node cannot have the changes
                 return None
             raise OutcomeUnknownError(f"{url}: {error}") from error
         return None if is_unwritten else (answer.status, found)

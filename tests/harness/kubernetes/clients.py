@@ -20,7 +20,7 @@ from tests.harness.waiting import pause_s
 ENTITY_COUNT = 48  # so that every partition has some
 ERRORS_SHOWN = 3
 PAUSE_S = 0.1
-CONNECT_S = 3  # the address of a deleted pod refuses no connection
+CONNECT_S = 3  # a connection to a deleted pod gets no answer
 KILLED_NODE_WAIT_S = 7.5  # of a write; see "Losing a machine" in docs/benchmarks.md
 READ_TOKEN, WRITE_TOKEN = TOKENS["DWCP_READ_TOKEN"], TOKENS["DWCP_WRITE_TOKEN"]
 
