@@ -42,8 +42,9 @@ class GroupsFailback:
         self._alone: list[str] = []  # the groups that move without a cutover
         outage = holdings.outage
         self._left_topics = {*outage.left_by_groups} - outage.begun.keys()
+        staying = holdings.with_own_rules(holdings.own_groups)
         self._mover = GroupMover(
-            home, record.survivor.region, self._left_topics, holdings.own_groups, is_forced=False
+            home, record.survivor.region, self._left_topics, staying, is_forced=False
         )
 
     async def plan(self) -> None:

@@ -110,6 +110,14 @@ class Holdings:
         unmoved = (name for name in self._local_groups if not self.is_moved(name))
         return {name for name in unmoved if matches(name, *self.groups.rules)}
 
+    def with_own_rules(self, staying_groups: Collection[str]) -> set[str]:
+        """Add the rules of these groups, except those that the failover has moved.
+
+        An earlier cutover leaves such a rule, and the home's node cannot tell it from a failover's.
+        """
+        rules = {home.group for name in staying_groups if (home := self.homes.of(name))}
+        return {*staying_groups, *(rules - self.groups.rules)}
+
     def readers(self, topics: Collection[str]) -> list[str]:
         """Return the survivor's groups that have offsets in any of these topics."""
         groups = self._local_groups.values()

@@ -192,7 +192,7 @@ class TopicsFailback:
         plan = await self._home.post("/mirror/cutover" + DRY_RUN, fields | {"begin": True})
         readers = {*plan["unmoved"], *holdings.readers(self.names)}
         staying = {name for name in readers if not holdings.is_moved(name)}
-        fields["staying"] = sorted(staying | holdings.own_groups)
+        fields["staying"] = sorted(holdings.with_own_rules(staying | holdings.own_groups))
         cutover = Cutover(self._home.post, self._survivor.post, fields, options.stranded_file)
         cutover.on_step = self.on_step
         await cutover.prepare(self._choice)

@@ -392,7 +392,7 @@ class Coordinator:
         )
         patterns = [
             home
-            for home in failback.rules([], homes)
+            for home in failback.rules([], homes, self._request.staying)
             if homes.is_rule(home.group)
             if is_last or any(matches(name, home.group) for name in record.groups)
         ]

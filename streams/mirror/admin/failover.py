@@ -105,7 +105,7 @@ class GroupFailover:
         rows = survey["groups"]
         if any(row["group"] == glob for row in rows):
             return {"is_single": True}
-        selection, rules = choice.select(rows, homes), choice.rules(rows, homes)
+        selection, rules = choice.select(rows, homes), choice.rules(rows, homes, self._staying)
         has_moved = not glob and any(map(choice.came_here, homes.all()))
         if not (any(selection.values()) or rules or has_moved):
             topics = await self._nodes.topics()

@@ -100,6 +100,7 @@ class Request(Options):
         tables: Partitions, as `topic/number`, whose comparison is to go on after the promotion.
         only: Narrows `topic` to these names.
         staying: Groups that read the topics, but are to stay at the source with their consumers.
+            It may also name group rules that stay there.
         left_topics: Topics that are to stay at the source, although moving groups read them.
     """
 

@@ -1,7 +1,7 @@
 """Which consumer groups and rules a failover of many means, and what is kept of it. Pure."""
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 from urllib.parse import quote_plus
 
@@ -108,7 +108,9 @@ class Choice(NamedTuple):
             "batches": [*_batches(checked), *(unchecked[n : n + UNCHECKED_GROUPS] for n in large)],
         }
 
-    def rules(self, rows: Sequence[GroupRow], homes: Homes) -> dict[Home, list[str]]:
+    def rules(
+        self, rows: Sequence[GroupRow], homes: Homes, staying: Collection[str] = ()
+    ) -> dict[Home, list[str]]:
         """Return the rules that move with all groups, each with the groups that it still holds."""
         waiting = [
             row for row in rows if row["state"] != SyncState.LEFT_OUT and row["home"] != self.region
@@ -127,6 +129,7 @@ class Choice(NamedTuple):
             and self.source in ("", home.region)
             and (home.before == self.region or not self.is_back)
             and home.group not in own_lines  # it moves as a group
+            and home.group not in staying
         }
 
 

@@ -78,7 +78,7 @@ class ManyFailovers(MirrorCommand):
     left_topics: Items[Text] = Field(default_factory=list)
     """Topics of `from` that stay there: the groups' offsets in them do not count"""
     staying: Items[Text] = Field(default_factory=list)
-    """Groups that stay there, and that no rule waits for"""
+    """Groups and rules that stay there. No other rule waits for these groups"""
 
 
 def _read_failover(body: bytes) -> OneFailover | ManyFailovers:

@@ -347,6 +347,40 @@ async def test_the_survivors_own_groups_stay(is_direct):
         await loss.round_trip()
 
 
+async def test_a_group_that_was_cut_over_before_the_loss_stays():
+    async with application() as loss:
+        a, b = loss.a, loss.b
+        loss.create(a, "app-payments", "first second third", payers=1)
+        await loss.protect()
+        urls = f"--url {b.node.url} --source-url {a.node.url}"
+        await loss.run(f"dwcp mirror cutover app-payments --from a --to b {urls}")
+
+        await loss.round_trip()
+
+        assert await loss.homes(a) == {"*": "a", "billing": "a", "payers": "b"}
+        loss.kafka[b].commit("payers", "app-payments", 2)
+        await pause_s(10)
+        assert loss.unread(a, "app-payments", "payers") == "third"
+
+
+async def test_a_rule_that_had_moved_before_the_loss_stays():
+    async with application() as loss:
+        a, b = loss.a, loss.b
+        loss.create(a, "payments", "first second third", payers=1)
+        await loss.protect()
+        await loss.must(b, "/mirror", {"from": "a", "topic": "payments"})
+        await loss.must(a, "/mirror/groups", {"group": "pay*", "home": "a"})
+        await pause_s(10)
+        await loss.run(f"dwcp mirror failover 'pay*' --to b --url {b.node.url}")
+
+        await loss.round_trip()
+
+        assert await loss.homes(a) == {"*": "a", "billing": "a", "pay*": "b"}
+        loss.kafka[b].commit("payers", "a.payments", 2)
+        await pause_s(10)
+        assert loss.unread(a, "payments", "payers") == "third"
+
+
 @LONG
 async def test_a_node_that_cannot_tell_whose_a_group_is_says_so():
     async with application() as loss:
