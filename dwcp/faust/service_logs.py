@@ -122,7 +122,7 @@ class LogFollower:
                 "%s has taken %s over, and entries may be stranded: %s", epoch, topics, remedy
             )
         elif len(self._topics) == 1:
-            log.warning("%s continues in another topic after a takeover: %s", topics, remedy)
+            log.warning("%s continues in another topic after a promotion: %s", topics, remedy)
 
 
 async def _last_whole_epoch(kafka: Log, topic: str, buffer_bytes_max: int) -> Epoch:

@@ -34,7 +34,7 @@ class BufferedReader:
         """Return the entries that `rules.history` gains, which are all if it is a new one."""
         if self._buffer_bytes > self._buffer_bytes_max:
             remedy = (
-                "more than this follows a takeover or deleted records: raise it, or store a "
+                "more than this follows a promotion or deleted records: raise it, or store a "
                 "snapshot with trim=true and start the reader again"
             )
             raise ConfigError("buffer_bytes_max", self._buffer_bytes_max, remedy)

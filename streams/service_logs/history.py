@@ -327,7 +327,7 @@ class History:
                 raise NotOptedInError("previous_index")
         elif record.stamp is None:
             if not self.is_whole and not self.replay:
-                raise NotOriginError("a takeover is unfinished: write once promote has answered")
+                raise NotOriginError("a promotion is unfinished: write once promote has answered")
         elif record.stamp.epoch != self.epoch.number:
             raise NotOriginError(f"{self.epoch} began meanwhile: read the log before you go on")
 

@@ -165,7 +165,7 @@ class Survey(Message):
             )
         if conflicts := self.conflicts(best):
             raise ForceNeededError(
-                f"{best.lineage.epoch} lacks the entries of {conflicts[0]}, a second takeover: "
+                f"{best.lineage.epoch} lacks the entries of {conflicts[0]}, a second promotion: "
                 f"read them in {conflicts[0].origin}, then {remedy}"
             )
 

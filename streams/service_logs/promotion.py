@@ -49,7 +49,7 @@ def check_after_loss(name: str, survey: Survey, lost: Collection[str], region: s
     origin = best.lineage.epoch.origin
     for other in sorted(remaining.membership.members.intersection(lost) - {origin}):
         if other == survey.membership.epoch.origin:
-            raise ForceNeededError(f"the takeover by {other} has not been copied yet: wait for it")
+            raise ForceNeededError(f"the promotion in {other} has not been copied yet: wait for it")
         raise ForceNeededError(
             f"{region} reaches {other} only through the origin, and could not ask it for its "
             f"entries: link {region} and {other}, by `peers` or `dwcp federation join` in both"

@@ -63,7 +63,7 @@ Exit code 1: with --stranded, there may be more than was printed."""
     type=click.Path(path_type=Path, dir_okay=False),
     help="Save the snapshot in this new file, and print the entries after it.",
 )
-@click.option("--stranded", is_flag=True, help="Print what takeovers left behind in this region.")
+@click.option("--stranded", is_flag=True, help="Print what promotions left behind in this region.")
 @asks_node
 def read(
     name: str,

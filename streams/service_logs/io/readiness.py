@@ -101,7 +101,7 @@ class PromotionCheck:
             has_epoch = bool(catalog.settings.membership(stored.name).epoch)
             is_arriving = has_epoch and stored.history.index.is_empty
             if not catalog.epoch_of(stored) and not is_arriving:
-                yield _refused(stored.name, stored.origin, None, NotOptedInError("a takeover"))
+                yield _refused(stored.name, stored.origin, None, NotOptedInError("a promotion"))
 
     def _members(self, name: str) -> set[str]:
         members = {self._region, *self._catalog.settings.membership(name).members}

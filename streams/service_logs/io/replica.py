@@ -65,7 +65,7 @@ class Replica:
         if any(self.progress.checksum) and self.progress.is_overwritten(self._stored.history):
             return f"it holds other entries up to {last_index}"
         if last_index == self._stored.history.index.last_index:
-            return "a snapshot or takeover is still being copied"
+            return "a snapshot or promotion is still being copied"
         return f"it holds entries up to {last_index}"
 
     def lag(self) -> RegionLag:

@@ -84,7 +84,7 @@ class StatusRows:
         epochs.update(*(replica.epochs or () for replica in replicas))
         for epoch in sorted(filter(stored.history.lineage.conflicts_with, epochs)):
             troubles.append(
-                f"two takeovers conflict: {stored.history.epoch} lacks the entries of {epoch}. "
+                f"two promotions conflict: {stored.history.epoch} lacks the entries of {epoch}. "
                 f"Read them in {epoch.origin}, then promote with force"
             )
         return LogStatus(
@@ -146,7 +146,7 @@ class StatusRows:
         if later := catalog.successor(stored.name, stored.history):
             read_s = catalog.settings.epoch_read_s.get(stored.name, -math.inf)
             if time.monotonic() - read_s > TAKEOVER_S:
-                remedy = "if that takeover failed, promote again"
+                remedy = "if that promotion failed, promote again"
                 yield f"the history of {later} is not here yet; {remedy}"
         elif catalog.epoch_of(stored) and stored.origin in self._federation.evicted():
             remedy = without_origin(stored.name, stored.origin, catalog.region)

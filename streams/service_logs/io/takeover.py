@@ -130,7 +130,7 @@ class Takeover:
     def _best(self, name: str, survey: Survey) -> Copy:
         has_failover = survey.copies or survey.membership.epoch
         if not has_failover and self._catalog.named(name):
-            raise NotOptedInError("a takeover")
+            raise NotOptedInError("a promotion")
         return copy_to_take(name, survey, self._region)
 
     async def _carry_out(self, stored: StoredLog, plan: Promotion, *, is_forced: bool) -> Promotion:

@@ -29,7 +29,7 @@ function List({ list }) {
   if (!list.data) return html`<p class="note">${list.error || "Loading …"}</p>`;
   if (!list.data.events.length)
     return html`<${Empty} title="No events">
-      Moves, takeovers of service logs, and links and mirror topics that stop, lag or recover are listed here.
+      Moves, promotions of service logs, and links and mirror topics that stop, lag or recover are listed here.
     <//>`;
   return html`
     <div class="timeline"><${Events} events=${list.data.events} /></div>
