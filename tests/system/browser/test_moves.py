@@ -40,6 +40,6 @@ async def test_from_a_failed_drill_to_a_finished_cutover(tmp_path):
             await browser.until_text("1 topic, 0 groups. Finished")
             await post_json(source_url, "/logs/plain", {"entries": [{"term": 1, "index": 1}]})
             await browser.until_text("Log plain")
-            await browser.until_text("a promotion would be refused: a takeover needs failover")
+            await browser.until_text("a promotion would be refused: a promotion needs failover")
             assert browser.errors() == []
     assert "The drill failed" in (tmp_path / "drill.html").read_text()
