@@ -59,6 +59,21 @@ class _Fetchable:
         return self.contains(tp)
 
 
+def _remove_timeouts(recovery: Any) -> None:
+    """Let Faust's recovery wait for Kafka until the next rebalance, or until the app stops.
+
+    Faust takes a step that outlasts `broker_request_timeout` for the app's stop. It then ends
+    recovery for good, without an error, and no agent gets another record.
+    """
+    wait = recovery._wait
+
+    async def wait_without_timeout(step: Any, timeout: object = None) -> None:
+        del timeout
+        await wait(step)
+
+    recovery._wait = wait_without_timeout
+
+
 class ConsumerThread(_Thread):  # type: ignore[misc,valid-type] # faust is untyped
     """Runs our consumer. Fetch, seek and commit by `call_thread`."""
 
@@ -137,6 +152,7 @@ class Consumer(driver.Consumer):  # type: ignore[misc] # faust is untyped
         self._committing = self._progress
         self._sought_in: Epoch | None = None
         self._opened_in: Epoch | None = None
+        _remove_timeouts(self.app.tables.recovery)
 
     def _new_consumer_thread(self) -> Any:
         return self.Thread(self, loop=self.loop, beacon=self.beacon)

@@ -21,6 +21,7 @@ from aiokafka.producer.message_accumulator import BatchBuilder, MessageAccumulat
 from aiokafka.producer.sender import Sender, SendProduceReqHandler
 from aiokafka.protocol.metadata import MetadataRequest
 from faust.assignor import PartitionAssignor
+from faust.tables.recovery import Recovery
 from faust.transport.conductor import Conductor
 from faust.transport.drivers import aiokafka as driver
 from faust.web.drivers.aiohttp import Web
@@ -62,6 +63,7 @@ THEIRS = {
     driver.ThreadedProducer: "_new_producer publish_message",
     driver.Transport: "_really_create_topic",
     PartitionAssignor: "_perform_assignment",
+    Recovery: "_wait",
     Conductor: "_tp_to_callback_lock",
     faust.App: "_create_directories _new_transport",
     faust.Stream: "_format_key",
@@ -91,7 +93,7 @@ OURS = {
     "dwcp/faust/agents.py": "_run _actor _is_removed_already",
     "dwcp/faust/rebalancing.py": "_assign_existing",
     "connectors/kafka/faust_consumer.py": "_progress _committing _sought_in _opened_in _deliver"
-    " _collect_acks",
+    " _collect_acks _remove_timeouts",
 }
 
 
