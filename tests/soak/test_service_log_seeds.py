@@ -4,25 +4,12 @@ import pytest
 
 from tests.harness.mutants.planting import Mutant, killers
 from tests.harness.oracles.service_log import BrokenPromiseError
+from tests.harness.simulated.service_logs.limits import HIDDEN_OVERWRITE
 from tests.harness.simulated.service_logs.schedule import run_schedule
 
-
-def known_limit(promise, reason):
-    error = pytest.RaisesExc(BrokenPromiseError, match=promise)
-    return pytest.mark.xfail(raises=error, reason=reason, strict=True)
-
-
-# See "Stranded entries" in docs/recovery/consensus.md.
-HIDDEN_OVERWRITE = known_limit(
-    "stranded ranges are exact",
-    "an entry was overwritten only inside a snapshot, so the stranded range begins too late",
-)
-# A trim passed a target that was away. The records after that gap might be stranded, so they stay.
-RECORDS_AFTER_GAP = known_limit(
-    "topics are trimmed", "a copy of a former origin's topic cannot judge its records after a gap"
-)
-# Which seeds meet a limit depends on PYTHONHASHSEED, which make sets.
-LIMITS = {10: HIDDEN_OVERWRITE, 111: HIDDEN_OVERWRITE, 153: RECORDS_AFTER_GAP}
+# Which seeds meet a limit depends on PYTHONHASHSEED, which make sets, and on the nodes' timers.
+# If another one fails, compare it with the marked tests of test_log_former_origins.py.
+LIMITS = {186: HIDDEN_OVERWRITE}
 SEEDS = range(200)
 MUTANTS = (
     Mutant(

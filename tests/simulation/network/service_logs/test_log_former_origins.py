@@ -6,7 +6,9 @@ import pytest
 
 from streams.service_logs.io.regions import WATCH
 from streams.service_logs.reader import LogReader
+from tests.harness.oracles.service_log import check_stranded, require
 from tests.harness.simulated.service_logs.calls import TOPIC, entries
+from tests.harness.simulated.service_logs.limits import HIDDEN_OVERWRITE, RECORDS_AFTER_GAP
 from tests.harness.waiting import until
 
 
@@ -189,3 +191,40 @@ async def test_a_region_stores_an_epoch_before_it_confirms_its_entries(opted_in)
     (await b.append(entries(11, 11), wait="all")).ok()
 
     assert (await a.append(entries(11, 11))).reason == "NotOrigin"
+
+
+@pytest.mark.long
+@HIDDEN_OVERWRITE
+async def test_an_entry_that_only_a_snapshot_overwrites_is_stranded(opted_in):
+    a, b, _ = opted_in
+    await opted_in.separate(a)
+    old_history = entries(1, 7) + entries(8, 12, term=2)
+    (await a.store_snapshot(old_history)).ok()
+    (await b.promote()).ok()
+    await opted_in.reunite()
+
+    await a.comes_to_hold(entries(1, 10))
+
+    stranded = (await a.read())["stranded"]
+    assert stranded["last_index"] == 12
+    check_stranded(stranded, old_history, entries(1, 10), snapshot_index=12)
+
+
+@pytest.mark.long
+@RECORDS_AFTER_GAP
+async def test_a_copy_with_a_gap_is_trimmed(opted_in):
+    a, b, c = opted_in
+    history = entries(1, 30)
+    await append_each(a, history[10:12])
+    await c.comes_to_hold(history[:12])
+    c.kill()
+    await append_each(a, history[12:])
+    (await b.promote(force=True)).ok()
+    await trim(b, history[:20])
+    await c.start()
+    await c.comes_to_hold(history)
+
+    await trim(b, history[:28])
+
+    assert kept(b, a, history) == history[28:]
+    require(kept(c, a, history) == history[28:], "topics are trimmed", kept(c, a, history))
