@@ -105,10 +105,13 @@ async def test_a_backlog_beyond_the_window_is_named(regions, monkeypatch):
 
 @pytest.mark.long
 async def test_under_load_it_bounds_a_real_loss(regions):
+    def produce_and_commit():
+        write(east, FIRST, 5)
+        east.group_offsets["billing"][FIRST] = east.bounds(FIRST).high_watermark - 5
+
     async def load():
         while True:
-            write(east, FIRST, 5)
-            east.group_offsets["billing"][FIRST] = east.bounds(FIRST).high_watermark - 5
+            produce_and_commit()
             await pause_s(0.1)
 
     east, west = regions.east, regions.west
@@ -117,6 +120,7 @@ async def test_under_load_it_bounds_a_real_loss(regions):
         await pause_s(5)
         is_ok, lost, skipped, repeated = counts(await drill(regions))
         await pause_s(1.37)
+        produce_and_commit()  # so that the standby is behind, whenever it synced last
         regions.source.kill()
     assert counts(await drill(regions)) == (False, None, None, None)
     await post_json(regions.url, "/mirror/failover", {"group": "billing", "force": True})
@@ -124,7 +128,7 @@ async def test_under_load_it_bounds_a_real_loss(regions):
     records = west.read(*FIRST, 0, west.bounds(FIRST).high_watermark).records
     passed = sum(record.offset < west.group_offsets["billing"][FIRST] for record in records)
     assert (is_ok, skipped) == (True, 0)
-    assert east.bounds(FIRST).high_watermark - len(records) <= lost
+    assert 0 < east.bounds(FIRST).high_watermark - len(records) <= lost
     assert 0 < east.group_offsets["billing"][FIRST] - passed <= repeated
 
 
