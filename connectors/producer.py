@@ -261,7 +261,7 @@ class StateProducer:
     ) -> asyncio.Future[Dot]:
         """Write a whole document; waits only when too much is pending.
 
-        `ttl_s` gives the entity a lifetime. Under merge rules 1 that makes a dead letter.
+        `ttl_s` gives the entity a lifetime.
         With `event_time`, the later event wins, in whatever order the changes are sent.
 
         Returns:

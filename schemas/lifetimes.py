@@ -11,7 +11,7 @@ from schemas.errors import InvalidChangeError, MalformedEventError
 
 TTL: Final = "ttl_s"
 TTL_S_MAX: Final = 10 * 365 * 86_400
-NEEDS_RULES_2: Final = "expiry needs state.merge_rules: 2, in force in all regions"
+NEEDS_RULES_2: Final = "it was written under merge rules 1: upgrade all nodes, and replay it"
 _REMEDY: Final = f"give seconds above 0 and up to {TTL_S_MAX:,}, or null to end the lifetime"
 _NOT_ON_DELETE: Final = "a delete takes no lifetime: leave it out"
 

@@ -31,6 +31,7 @@ _EXPECTED: Final[Mapping[str, tuple[type, ...]]] = {
 _PATCH_FIELDS: Final = frozenset(_FIELDS)
 CHANGE_FIELDS: Final = frozenset(_EXPECTED)
 
+Written = dict[str, Any]
 Dump = Callable[[Mapping[str, Any]], str]
 
 

@@ -92,12 +92,6 @@ class SettingPrefix(enum.StrEnum):
     RETIRED = ("retired/NODE/URL", _NOTE, "When a node stopped with no move unfinished")
 
     # State, tables and erasure
-    BEGINNING = (
-        "beginning/TOPIC_ID/NAME",
-        _NOTE,
-        "The votes on a new region's first merge rules",
-        _ALWAYS_KEPT,
-    )
     SURPLUS = (
         "surplus/PARTITION",
         _NOTE,

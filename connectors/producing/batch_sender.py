@@ -50,8 +50,7 @@ def clock_too_far(what: str, ahead_ms: float) -> ClockTooFarError:
     """Return the error about a stamp that lies ahead of the broker's clock."""
     return ClockTooFarError(
         f"{what} is stamped {ahead_ms:,.0f} ms ahead of Kafka's clock, and hides what overwrites "
-        "it until then: correct the brokers' clocks and retry later, or write it over HTTP with "
-        "state.merge_rules: 2"
+        "it until then: correct the brokers' clocks and retry later, or write it over HTTP"
     )
 
 

@@ -27,8 +27,7 @@ def print_erasure(report: Json, *, is_pending: bool) -> None:
         console.print("some may belong to this subject; repeat on a node that has all master keys")
     for entity in () if is_pending else report["left"]:
         console.print(f"{entity['entity']} keeps {', '.join(entity['merged'])}:", style="red")
-        console.print("a deletion only hides counters, sets and concurrent values: empty them")
-        console.print("under merge rules 2, delete it again; counters expire after two weeks")
+        console.print("upgrade all nodes, and erase the subject again")
     _print_confirmations(report)
 
 

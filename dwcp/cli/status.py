@@ -70,7 +70,6 @@ def _show(nodes: list[dict[str, Any]]) -> None:
         if kernel := node.get("batch_kernel"):
             console.print(f"  batch kernel: {kernel}", style="dim")
         if node["modules"].get("state", {}).get("health") != "off":
-            _show_rules(node.get("merge_rules"))
             console.print(_node_table(node))
         if node["links_out"]:
             console.print(_link_table(node))
@@ -132,13 +131,6 @@ def _show_consequences(cause: ProblemRow) -> None:
     if count := cause.get("consequences"):
         problems = "1 problem follows" if count == 1 else f"{count:,} problems follow"
         console.print(f"    {problems} from this: --json lists them", style="dim")
-
-
-def _show_rules(rules: dict[str, Any] | None) -> None:
-    if rules and rules["in_force"]:
-        console.print(f"  merge rules: {rules['in_force']}", style="dim")
-        for note in rules["notes"]:
-            console.print(f"    {note}", style="yellow")
 
 
 def _origin_table(node: dict[str, Any]) -> Table:

@@ -76,7 +76,7 @@ _PLACES: Final = {
     ),
     "change.drift_ms": (
         "schemas.changes:DRIFT_MS_MAX",
-        "timestamp's lead over its append time; it is replaced, or dead-lettered by merge rules 1",
+        "timestamp's lead over its append time; a later one is replaced by that time",
     ),
     "change.amount": (
         "schemas.changes:AMOUNT_MAX",

@@ -53,6 +53,7 @@ from streams.security.gate import Restrictions
 from streams.topics import TABLES
 
 _PORT_MAX = 65_535
+_MERGE_RULES: Final = 2
 
 
 def _check_peer(value: object) -> str | list[str]:
@@ -74,10 +75,6 @@ Peer = Annotated[str | list[str], PlainValidator(_check_peer)]
 
 # What should be equal in all regions.
 SHARED = ("cluster", "state.partition_count", "state.retention_hours")
-RULES_UNSET: Final = (
-    "state.merge_rules is not set, so shared state follows merge rules 1, under which adding -1 "
-    "to 100 can give -1"
-)
 
 
 class KafkaConfig(Section):
@@ -148,15 +145,9 @@ class StateConfig(Section):
     merges: dict[str, str] = Field(
         {}, description="merge function (module:function) for concurrent fields, by entity type"
     )
-    merge_rules: int = Field(
-        1,
-        ge=1,
-        le=2,
-        description="how writes to one entity combine; 2 is recommended. An existing region "
-        "switches to 2, for good, once all regions have that setting",
-    )
+    merge_rules: int = Field(_MERGE_RULES, description="only 2 is accepted; you can leave it out")
     merged_topic: bool = Field(
-        default=False, description="true: write every merged entity to the topic dwcp.merged"
+        default=True, description="false: do not write merged entities to the topic dwcp.merged"
     )
     tables: tuple[TableConfig, ...] = Field(
         (), description="topics that regions share as tables, as by `dwcp table add`"
@@ -192,18 +183,14 @@ class StateConfig(Section):
         description="format of the values in dwcp.merged; confluent needs state.schema_registry",
     )
 
-    @property
-    def chosen_rules(self) -> int | None:
-        """`merge_rules`, or None if the setting is absent."""
-        return self.merge_rules if "merge_rules" in self.model_fields_set else None
-
-    def warnings(self) -> Iterator[str]:
-        """See `Section`."""
-        if self.enabled and self.chosen_rules is None:
-            yield f"{RULES_UNSET}: add `state: {{merge_rules: 2}}`, or write 1 to keep them"
-
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""
+        if self.merge_rules != _MERGE_RULES:
+            remedy = (
+                "remove it: every new change follows merge rules 2, and stored entities read as "
+                "before. See docs/releases/0.9.0.md for the results that differ"
+            )
+            yield ConfigError("state.merge_rules", self.merge_rules, remedy)
         yield from key_space_problems("state.drop_excluded", self.drop_excluded)
         yield from table_problems(self.tables)
         for path in self.indexes:

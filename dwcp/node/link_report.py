@@ -22,7 +22,6 @@ from streams.monitoring.outages import Standby
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.status import OriginRoute, directory_json, origins_json
-from transport.session.handshake import OUTDATED
 
 
 class LinkReport:
@@ -142,11 +141,3 @@ class LinkReport:
             return Standby()
         age_s = view.staleness.by_region(view.store.partitions, [region]).get(region)
         return Standby(state_until_ms=ago(age_s, wall_ms()))
-
-    def outdated_peers(self) -> set[str]:
-        """Return the peers whose links are refused because of their release."""
-        links: list[SenderStatus | ReceiverStatus] = [*self._ends.outgoing()]
-        dialled = {link.peer for link in links if link.state in ("up", "path")}
-        # A caller's row outlives its node, so it counts only while we cannot ask ourselves.
-        links += (link for link in self._ends.incoming() if link.peer not in dialled)
-        return {link.peer for link in links if link.state == "refused" and link.refusal == OUTDATED}

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -10,13 +10,14 @@ import structlog
 
 from connectors.kafka.admin.access import Access
 from connectors.kafka.log import KafkaLog
-from connectors.log import TopicSpec
+from connectors.log import NewRecord, TopicSpec
 from connectors.regions import check_owner, claim_region, record_partition_count, region_of
 from dwcp.client.http import user_name
 from dwcp.config.compliance import check_kafka
 from dwcp.config.region import RegionConfig
 from dwcp.deprecated.topics import upgrade_topics
 from dwcp.node.partition_count import allow_surplus
+from schemas.amendments import SWITCH
 from schemas.errors import ConfigError, LogUnavailableError
 from streams.security.audit import write_act
 from streams.security.kafka_access import node_access
@@ -30,6 +31,7 @@ from streams.topics import (
     TopicSettings,
     topic_specs,
 )
+from transport.aio.gathering import gather
 
 log = structlog.get_logger(__name__)
 
@@ -121,9 +123,12 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection
     # Check before creating: with a wrong `state.partition_count`, the new topics would not fit the
     # old ones, and no setting would fit both.
     old_specs = [spec for spec in specs if spec.name in existing]
-    for group in (old_specs, [spec for spec in specs if spec not in old_specs]):
-        for warning in await log_.create_topics(group):
-            log.warning("topic.weaker", text=warning)
+    new_specs = [spec for spec in specs if spec not in old_specs]
+    await _create(log_, old_specs)
+    await _create(log_, [spec for spec in new_specs if spec.name != STATE])
+    for spec in new_specs:
+        if spec.name == STATE:
+            await _create_state(log_, spec)
     await log_.require_access(access)  # of new ones, too
     await claim_region(log_, config.region)
     await record_partition_count(log_, config.state.partition_count)
@@ -132,3 +137,15 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection
     if config.compliance:
         check_kafka(actual_copies, await log_.quotas())
     return config.state.replication_factor or actual_copies
+
+
+async def _create(log_: KafkaLog, specs: Sequence[TopicSpec]) -> None:
+    for warning in await log_.create_topics(specs):
+        log.warning("topic.weaker", text=warning)
+
+
+async def _create_state(log_: KafkaLog, spec: TopicSpec) -> None:
+    """Switch the log to merge rules 2 at once, because producers do not wait for its owners."""
+    await _create(log_, [spec])
+    switch = [NewRecord(None, SWITCH)]
+    await gather(log_.append(STATE, number, switch) for number in range(spec.partition_count))

@@ -5,21 +5,10 @@ every later write alone, also one that has not arrived. The count in its stamp t
 user's write, in a log and in a state transfer alike: see `stamps`.
 """
 
-import json
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from schemas.amendments import Step, step
-from schemas.changes import (
-    AMOUNT_MAX,
-    LATE,
-    FieldDelta,
-    FieldOperation,
-    Operation,
-    StateChange,
-    field_delta,
-    seen_positions,
-)
 from schemas.clocks import stamp_wall_ms
 from schemas.ids import Version
 from streams.erasure.ages import Age, AgeOf, History
@@ -36,14 +25,12 @@ from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import CausalField, Field, FieldKey, Register, SlotKey
 from streams.state.crdt.fields import LIFETIME, Fields
 from streams.state.crdt.partition import PartitionState
-from streams.state.crdt.rules1 import AddWinsSet, Concurrent, Counter
+from streams.state.crdt.rules1 import Concurrent, Counter
 from streams.state.crdt.rules2_types import Contributions, Value
 from streams.state.rules.steps import Draft, resets
 
-PRODUCER: Final = "dwcp.erasure"
 _EMPTY: Final = "{}"
 _NULL: Final = "null"  # all that merge rules 1 can leave in a concurrent field
-_ANSWERED_WITHIN_MS: Final = 3_600_000  # another region's rescue follows ours
 
 
 class Put(NamedTuple):
@@ -65,18 +52,15 @@ class Scrub(NamedTuple):
     """What to write for one entity.
 
     Attributes:
-        stamp: For what empties the stale fields under merge rules 2.
+        stamp: For what empties the stale fields.
         writes: Rescues, oldest first, and then the delete that removes the stale values.
         stale: The contributions to counters, sets and the like that have to go.
-        lowest_stamp: For the changes that empty those, which have no value to outrank.
     """
 
     entity: Entity
-    age: AgeOf
     stamp: int
     writes: Sequence[Put | Patch]
     stale: Mapping[FieldKey, Collection[SlotKey]] = {}
-    lowest_stamp: int = 0
 
 
 def stale_origins(entity: Entity, age: AgeOf) -> set[str]:
@@ -118,22 +102,17 @@ def scrub(
     writes: list[Put | Patch] = []
     if stamps or is_hollow:
         writes = [*_rescues(entity, age, region, safe_level_ms(stamp)), Put(stamp, None)]
-    return Scrub(entity, age, stamp, writes, stale, lowest_stamp)
+    return Scrub(entity, stamp, writes, stale)
 
 
-def rescue(
-    entity: Entity, age: AgeOf, region: str, level_ms: int, lowest_stamp: int
-) -> Scrub | None:
+def rescue(entity: Entity, age: AgeOf, region: str, level_ms: int) -> Scrub | None:
     """Return how a region lifts the fresh writes to a level; None if they are safe."""
     writes = _rescues(entity, age, region, level_ms)
-    if writes and level_ms <= (oldest_ms := stamp_wall_ms(lowest_stamp)):
-        # The others must be able to use our level, or each would go on outbidding the last.
-        writes = _rescues(entity, age, region, oldest_ms + _ANSWERED_WITHIN_MS)
-    return Scrub(entity, age, writes[-1].stamp, writes) if writes else None
+    return Scrub(entity, writes[-1].stamp, writes) if writes else None
 
 
 def as_amendments(plan: Scrub, region: str) -> list[Draft]:
-    """Return a plan as a region writes it under merge rules 2."""
+    """Return a plan as a region writes it."""
     steps: dict[int, list[Step]] = {}  # by stamp
     for write in plan.writes:
         steps.setdefault(write.stamp, []).append(_as_step(write))
@@ -149,48 +128,6 @@ def as_amendments(plan: Scrub, region: str) -> list[Draft]:
             stamp = max(plan.stamp, field.version.stamp)
             retirements.append(Draft(stamp, [step("retire", key[0])]))
     return [*(Draft(stamp, some) for stamp, some in steps.items() if some), *retirements]
-
-
-def as_changes(plan: Scrub, region: str, orphans: Collection[str] = ()) -> list[StateChange]:
-    """Return a plan as a region writes it under merge rules 1.
-
-    An add cannot be repeated, so each region takes back only its own, and one of them also those of
-    the `orphans`, whose changes no longer arrive.
-    """
-
-    def change(
-        stamp: int, operation: Operation, document: str | None, *deltas: FieldDelta
-    ) -> StateChange:
-        return StateChange(
-            change_id=f"{PRODUCER}/0{LATE}",
-            entity_id=plan.entity.entity_id,
-            entity_type="",
-            operation=operation,
-            document=document,
-            deltas=list(deltas),
-            hybrid_timestamp=stamp,
-            origin_region=region,
-        )
-
-    changes = []
-    for key, slot_keys in sorted(plan.stale.items()):
-        field = plan.entity.fields[key]
-        assert isinstance(field, CausalField), "only those have slots"
-        seen = {region: 0}
-        for slot_key in slot_keys:
-            seen[slot_key[1]] = max(seen.get(slot_key[1], 0), field.slots[slot_key].offset + 1)
-        for delta in _emptying(key[0], field, plan.age, {region, *orphans}):
-            changes.append(change(plan.lowest_stamp, "patch", None, delta))
-            changes[-1]["seen"] = seen_positions(seen)
-    for write in plan.writes:
-        if isinstance(write, Put):
-            kind: Operation = "delete" if write.document is None else "put"
-            changes.append(change(write.stamp, kind, write.document))
-        else:
-            operation: FieldOperation = "remove" if write.value.is_removed else "set"
-            delta = FieldDelta(path=write.path, operation=operation, value=write.value.value)
-            changes.append(change(write.stamp, "patch", None, delta))
-    return changes
 
 
 def without(
@@ -325,21 +262,3 @@ def _rescues(entity: Entity, age: AgeOf, region: str, level_ms: int) -> list[Put
             stamp = max(lifted(value.version, is_value=True), writes[-1].stamp if writes else 0)
             writes += [] if value.is_void else [Patch(stamp, path, value)]
     return writes
-
-
-def _emptying(
-    path: str, field: CausalField, age: AgeOf, cancelled: Collection[str]
-) -> Iterator[FieldDelta]:
-    """Yield the deltas of merge rules 1 that empty a field, if it follows those rules."""
-    stale = _slots_aged(field, age, Age.STALE)
-    if isinstance(field, Counter):
-        total = sum(field.slots[key].value for key in sorted(stale) if key[1] in cancelled)
-        while amount := max(-AMOUNT_MAX, min(total, AMOUNT_MAX)):
-            yield field_delta(path, "add", -amount)
-            total -= amount
-    elif isinstance(field, Concurrent):
-        fresh = [member for member, _ in _slots_aged(field, age, Age.FRESH)]
-        yield field_delta(path, "concurrent", json.loads(min(fresh, default=_NULL)))
-    elif isinstance(field, AddWinsSet):
-        for member in sorted({member for member, _ in stale}):
-            yield field_delta(path, "discard", json.loads(member))

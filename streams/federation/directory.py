@@ -25,9 +25,8 @@ class RegionEntry(BaseModel):
         left: Regions that it took out with `federation leave`; likewise `evicted`.
         is_replicated: Its `state.replicated`.
         key_spaces: Its residency rules; likewise `topics` and `clear_text`.
-        merge_rules: The lowest `state.merge_rules` of its state nodes; 0 with an earlier release.
+        merge_rules: Those that its group asks for; 0 until that has formed. Only 0.8.0 reads it.
         notes_reviews: All its nodes say in their log how far that is reviewed.
-        rules_awaited: The regions that keep it under merge rules 1 although it asks for 2.
         gaps_until_ms: By key-space, the append time up to which records that it forwards may have
             gaps that their origins' present rules do not explain.
         erases: All its nodes carry out requests to erase.
@@ -44,7 +43,6 @@ class RegionEntry(BaseModel):
     clear_text: tuple[str, ...] = ()
     merge_rules: int = 0
     notes_reviews: bool = False
-    rules_awaited: tuple[str, ...] = ()
     gaps_until_ms: Mapping[str, int] = {}
     erases: bool = False
 

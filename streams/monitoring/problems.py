@@ -92,9 +92,6 @@ class ProblemKind(StrEnum):
     """The node's clock is over 1 s off its brokers', or another region's records are stamped in the
     future. In the second case, that region's staleness is unknown, tombstones are kept, and
     overwriting its changes may fail. `clocks` in `/status` has the figures."""
-    MERGE_RULES = auto()
-    """Something holds up the switch to merge rules 2. `merge_rules` in `/status` lists who lacks
-    the release or the setting."""
     MERGED_TOPIC = auto()
     """`dwcp.merged` cannot be kept up to date."""
     TABLE_TROUBLE = auto()
@@ -219,9 +216,6 @@ _USUAL_REMEDIES: Final = {
     ),
     ProblemKind.OPEN_TRANSACTION: (
         "restart the producer with the same `transactional.id`, which ends its transaction"
-    ),
-    ProblemKind.MERGE_RULES: (
-        "run every node of every region with this release and `state.merge_rules: 2`"
     ),
     ProblemKind.MERGED_TOPIC: "check the topic dwcp.merged, and `state.merged_topic` at each node",
     ProblemKind.TABLE_TROUBLE: "see `dwcp table list`",

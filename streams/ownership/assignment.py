@@ -37,9 +37,8 @@ CAPABILITIES: Final = frozenset(
     {MIRROR_SHARES, LOG_FAILOVER, NOTES_REVIEWS, UNEVEN_BUCKETS, ERASES, REROUTES, TABLES}
 )  # what this release announces
 MERGED_TOPIC: Final = "merged-topic"  # announced only by a node that has `state.merged_topic` on
-NEW_LOGS: Final = "new-logs"  # can begin a new log under merge rules 2
-# By `state.merge_rules`.
-MERGE_RULES: Final = {1: "merge-rules-1", 2: "merge-rules-2"}
+# Nodes of 0.8.0 switch their logs only where the group and all regions ask for these rules.
+MERGE_RULES_2: Final = "merge-rules-2"
 
 Confirm = Callable[[], Awaitable[None]]
 """Raises `LogError` unless the group says, when asked now, that our last assignment is current."""
@@ -119,11 +118,10 @@ class Assignment(NamedTuple):
         partitions: Its partitions of `dwcp.mirror`: the same numbers as its state partitions,
             unless some of those are on no node that runs the mirror.
         share: Its part of the mirror's work; None if it has none.
-        capabilities: What all members announced; `MERGED_TOPIC` and `NEW_LOGS` if all that hold
-            state did, and the lowest of their `MERGE_RULES`.
+        capabilities: What all members announced; `MERGED_TOPIC` if all that hold state did, and
+            `MERGE_RULES_2`.
         colleagues: The members that have shares, in their order; known once it is decoded.
         confirm: Added for the node's own use; without it, the assignment always holds.
-        unready: Nodes that do not ask for merge rules 2, each with the rules that it announced.
         namesakes: The members whose name another one has too; known once it is decoded.
     """
 
@@ -132,7 +130,6 @@ class Assignment(NamedTuple):
     capabilities: frozenset[str] = frozenset()
     colleagues: tuple[Colleague, ...] = ()
     confirm: Confirm | None = None
-    unready: tuple[tuple[str, int], ...] = ()
     namesakes: tuple[Owner, ...] = ()
 
 
@@ -210,28 +207,18 @@ def assign(members: Mapping[str, Member], partition_count: int) -> dict[str, Ass
     """Return the assignment of each member, by member id."""
     capabilities = CAPABILITIES.intersection(*(m.capabilities for m in members.values()))
     holders = [member for member in members.values() if STATE in member.roles]
-    if holders:
-        capabilities |= {MERGED_TOPIC, NEW_LOGS}.intersection(*(m.capabilities for m in holders))
-    # Without a holder the others count: the region's state nodes may only be down.
-    asked = sorted((member.node, _merge_rules(member)) for member in holders or members.values())
-    if lowest := min((rules for _, rules in asked), default=0):
-        capabilities |= {MERGE_RULES[lowest]}
-    unready = tuple((node, rules) for node, rules in asked if rules < max(MERGE_RULES))
+    if holders and all(MERGED_TOPIC in member.capabilities for member in holders):
+        capabilities |= {MERGED_TOPIC}
+    capabilities |= {MERGE_RULES_2}
     partitions = assign_state(members, partition_count)
     # Members of 0.6.0 still work beside one of 0.1.0, but only without shares.
     shares = _mirror_shares(members) if MIRROR_SHARES in capabilities else {}
     if shares and sum(len(partitions[id_]) for id_ in shares) < partition_count:
         partitions = share({id_: partitions[id_] for id_ in shares}, partition_count)
     return {
-        id_: Assignment(
-            frozenset(partitions.get(id_, ())), shares.get(id_), capabilities, unready=unready
-        )
+        id_: Assignment(frozenset(partitions.get(id_, ())), shares.get(id_), capabilities)
         for id_ in members
     }
-
-
-def _merge_rules(member: Member) -> int:
-    return max((n for n, name in MERGE_RULES.items() if name in member.capabilities), default=0)
 
 
 def _mirror_shares(members: Mapping[str, Member]) -> dict[str, Share]:
@@ -261,8 +248,6 @@ def encode_owners(
     if assignment is not None:
         document |= assignment._asdict()
         del document["colleagues"], document["confirm"], document["namesakes"]
-        if not assignment.unready:
-            del document["unready"]
     if steps is not None and any(steps):
         document["steps"] = steps._asdict()
     return json.dumps(document, default=sorted).encode()
@@ -279,7 +264,6 @@ def decode_assignment(data: bytes, state_partitions: Iterable[int]) -> Assignmen
         Share(*document["share"]) if document.get("share") else None,
         _names(document.get("capabilities"), frozenset()),
         tuple(Colleague(row["node"], frozenset(row["roles"])) for row in workers),
-        unready=tuple((node, rules) for node, rules in document.get("unready", ())),
         namesakes=_namesakes(
             [Owner(row["node"], row["url"]) for row in document.get("owners", [])]
         ),

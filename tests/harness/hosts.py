@@ -115,7 +115,6 @@ async def run(folder, plan, say=print):
     (folder / "token").write_text(token)
     config = {
         "web": {"write_token": {"file": str(folder / "token")}, "write_token_reads": True},
-        "state": {"merge_rules": 2, "merged_topic": True},
     }
     options = {"node_count": 2, "is_plain": True, "node_config": config}
     if plan.has_three_brokers:

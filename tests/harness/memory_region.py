@@ -3,13 +3,13 @@
 import asyncio
 import contextlib
 import time
-from dataclasses import replace
 
 from connectors.log import NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
 from schemas.partitioning import partition_of
 from streams import topics
 from tests.harness.events import event
+from tests.harness.own_topics import create_own_topics
 from tests.harness.partitions import DrivenManager
 
 PARTITION_COUNT = 4
@@ -22,9 +22,7 @@ def wall_ms():
 def new_cluster(partition_count=PARTITION_COUNT, *, limits=None, clock=wall_ms):
     """Return a Kafka with a node's topics; `limits` has the largest record of some of them."""
     cluster = MemoryCluster(clock)
-    for spec in topics.topic_specs(topics.TopicSettings(partition_count)):
-        limit = {"max.message.bytes": str(limits[spec.name])} if spec.name in (limits or ()) else {}
-        cluster.create(replace(spec, settings={**spec.settings, **limit}))
+    create_own_topics(cluster, partition_count, limits)
     return cluster
 
 

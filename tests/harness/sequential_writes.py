@@ -1,6 +1,6 @@
 """The load that `DocumentJudge` judges: one writer for each entity, and readers on every route.
 
-It runs on simulated and on real regions, which need merge rules 2, `dwcp.merged` and `INDEXES`.
+It runs on simulated and on real regions, which need `INDEXES`.
 """
 
 import asyncio

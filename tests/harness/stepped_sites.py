@@ -1,4 +1,4 @@
-"""Two regions under merge rules 2, in which a test takes each step of a node itself."""
+"""Two regions, in which a test takes each step of a node itself."""
 
 import contextlib
 
@@ -70,8 +70,6 @@ class Site(MemoryRegion):
 @contextlib.asynccontextmanager
 async def switched_sites():
     sites = [await Site(name).restart() for name in ("ams", "iad")]
-    for site in sites:
-        await site.partition.amender.switch()
     await sync(sites)
     yield sites
     for site in sites:

@@ -8,7 +8,6 @@ part              job
 `Exchange`        holds what all sessions of state share
 `Fallbacks`       reads a peer's Kafka directly while its link is down
 `FirstLink`       keeps the node unready while a peer knows its region by another Kafka
-`RulesSwitch`     moves the region's log to new merge rules once all regions can follow
 `LinkReport`      describes them for status and health
 ================  =====================================================================
 """
@@ -34,18 +33,15 @@ from streams.mirror.mirror import Mirror
 from streams.monitoring.outages import Standby
 from streams.monitoring.problems import Problem
 from streams.move.mover import Mover
-from streams.ownership.assignment import Member
+from streams.ownership.assignment import MERGE_RULES_2, Assignment, Member
 from streams.state.admin.verifying import compare_all
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.peer_kafkas import PeerKafkas
 from streams.state.gossip.remote import RemoteState
-from streams.state.gossip.rules_switch import RulesSwitch
 from streams.state.gossip.status import origin_routes, transfer_warnings
 from streams.state.reads.synchronising import EntitySync
 from streams.web import federation, shaping
-from streams.web.api.state_writes import WRITE_ENTITIES
 from streams.web.console import Sources
-from streams.web.server.dispatcher import dispatcher_of
 from streams.web.state.regions import add_region_routes
 from streams.worker.app import follow_assignment, members
 from transport.session.nodes import NamedNode
@@ -108,9 +104,6 @@ class LinksModule(Module):
         self.reporter = LinkReport(config, self.regions, ends, exchange, self._fallbacks)
 
         # What keeps a new region from being ready until its peers have had their say
-        self._switch = RulesSwitch(
-            exchange, config.state.chosen_rules, self.reporter.outdated_peers
-        )
         self._first_link = FirstLink(
             exchange,
             node.settings,
@@ -127,7 +120,7 @@ class LinksModule(Module):
     # The node's life, in order
 
     async def load(self) -> None:
-        """Learn who the peers are, the directory of regions, and whether our log is new."""
+        """Learn who the peers are, and the directory of regions."""
         config = self._node.config
         await self.senders.load()
         await self.exchange.load()
@@ -135,8 +128,6 @@ class LinksModule(Module):
             await self._first_link.load()
         self._node.membership.residency.listeners.append(self._on_restrictions)
         await self._identity.load()
-        if config.state.enabled:
-            await self._switch.load()
 
     async def start(self, stack: AsyncExitStack) -> None:
         """Listen, and start the fallbacks to the peers' Kafka, which also run the exchange."""
@@ -159,8 +150,8 @@ class LinksModule(Module):
 
     @property
     def is_ready(self) -> bool:
-        """Whether no peer doubts our Kafka, and a new log has its merge rules."""
-        return self._first_link.is_ready and not self._switch.is_beginning
+        """Whether no peer doubts our Kafka."""
+        return self._first_link.is_ready
 
     # Status and health
 
@@ -169,7 +160,6 @@ class LinksModule(Module):
         return {
             **self.reporter.status(),
             "lag": self._state.transactions.with_hidden(self.exchange.digests.lag()),
-            "merge_rules": self._switch.to_json(),
         }
 
     def problems(self) -> Iterator[Problem]:
@@ -177,7 +167,6 @@ class LinksModule(Module):
         node, routes = self._node, origin_routes(self.exchange)
         yield from self.reporter.link_problems(routes)
         yield from self.reporter.differences()
-        yield from self._switch.problems()
         yield from self._first_link.problems(node.client["bootstrap_servers"])
         yield from rule_problems(node.config, node.membership)
         yield from transfer_warnings(self.exchange, routes)
@@ -230,16 +219,12 @@ class LinksModule(Module):
         app.task(supervised(self.reporter.keep_measuring))
         app.task(supervised(partial(self._identity.follow, self._on_kafka_recreated)))
         app.task(supervised(self._first_link.run))
-        follow_assignment(app, self._switch.assign)
-        with in_module("state"):
-            app.task(supervised(self._switch.run))
+        follow_assignment(app, self._declare_merge_rules)
         with in_module("encoding"):
             add_baselines(self._node, server, self.ends.baselines)
 
     def _add_operations(self, server: Server) -> None:
         node, exchange, web = self._node, self.exchange, server.web
-        if self._switch.is_beginning:
-            dispatcher_of(web).preludes[WRITE_ENTITIES] = self._hold_first_writes
         shaping.add_routes(web, self.senders.links, self.ends.steerings, self.capacities)
         view, status = exchange.view, server.status
         sync = EntitySync(view, node.log, exchange.digests, node.peers, self._remote, status)
@@ -247,10 +232,11 @@ class LinksModule(Module):
         add_region_routes(web, view, server.forwarder, sync, compare, status)
         federation.add_routes(web, self.senders, exchange, can_link=node.config.is_linked)
 
-    async def _hold_first_writes(self) -> None:
-        """A writer that does not wait for readiness must not meet merge rules 1 either."""
-        if self._switch.is_beginning:
-            await self._switch.begun()
+    def _declare_merge_rules(self, assignment: Assignment) -> None:
+        """Say what a sibling of 0.8.0 says, or each would write the region's entry without end."""
+        if assignment != Assignment(frozenset()):  # the group has formed
+            merge_rules = 2 if MERGE_RULES_2 in assignment.capabilities else 1
+            self._node.membership.declare_merge_rules(merge_rules)
 
     def _members(self) -> tuple[Member, ...]:
         return self._group()

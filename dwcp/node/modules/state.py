@@ -19,7 +19,7 @@ from dwcp.node.registry_login import registry_of
 from streams import topics
 from streams.clear_text.io.monitor import ClearTextMonitor
 from streams.monitoring.problems import Problem, ProblemKind, Severity
-from streams.ownership.assignment import MERGE_RULES, MERGED_TOPIC, NEW_LOGS, STATE, Member, Owner
+from streams.ownership.assignment import MERGE_RULES_2, MERGED_TOPIC, STATE, Member, Owner
 from streams.ownership.io.rejoin import request_rejoin
 from streams.state.agents import SnapshotTimes, add_agents, follow_group
 from streams.state.live.resumable import ResumableWatches
@@ -156,10 +156,9 @@ class StateModule(Module):
             member = member._replace(roles=member.roles | {STATE})
         if state.merged_topic:
             member = member._replace(capabilities=member.capabilities | {MERGED_TOPIC})
-        capabilities = member.capabilities | {MERGE_RULES[state.merge_rules], NEW_LOGS}
         return member._replace(
             holds=self.partitions.claimed,
-            capabilities=capabilities,
+            capabilities=member.capabilities | {MERGE_RULES_2},
             progress=self._handover.report(),
         )
 
@@ -208,6 +207,7 @@ class StateModule(Module):
             "restored": self._restore_costs(),
             "clear_text": self._clear_text.to_json(),
             "merged_topic": self._merged.to_json(),
+            "merge_rules": self._merge_rules_json(),
         }
 
     def problems(self) -> Iterator[Problem]:
@@ -259,6 +259,17 @@ class StateModule(Module):
                 for p, error in sorted({**manager.pauses, **manager.troubles}.items())
             },
         }
+
+    def _merge_rules_json(self) -> Json:
+        """Return the rules of each region's next change, as far as its log is applied here."""
+        states = self.view.store.partitions.values()
+        origins = {
+            region: min(state.merge_rules(region) for state in states)
+            for region in sorted(self.view.regions)
+            if states
+        }
+        in_force = origins.pop(self.view.region, None)
+        return {"in_force": in_force, "origins": origins, "notes": []}  # 0.8.0's commands need that
 
     def _restore_costs(self) -> dict[str, float]:
         total: dict[str, float] = {}

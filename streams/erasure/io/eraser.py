@@ -3,13 +3,16 @@
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 from connectors.encryption import Encryption
+from connectors.records import records_until
 from connectors.retries import Retries, backoff_s
 from connectors.timing import Wakeup, now_s, wall_ms
+from schemas.amendments import SWITCH
 from schemas.errors import DwcpError, InvalidChangeError, NotYetError, WriterFencedError
 from schemas.partitioning import key_space_of
 from schemas.tokens import write_token
@@ -321,9 +324,15 @@ class Eraser:
         members = self._stores.members()
         if not members or any(STATE in member.roles for member in members):
             return False
-        for topic in (*topics.APPLIED, topics.SNAPSHOTS):
+        for topic in (topics.REPLICA, topics.SNAPSHOTS):
             if any((await self._log.end_offsets(topic)).values()):
                 return False
+        starts = await self._log.start_offsets(topics.STATE)
+        ends = await self._log.end_offsets(topics.STATE)
+        async with aclosing(records_until(self._log, topics.STATE, starts, ends)) as records:
+            async for _, record in records:
+                if record.value != SWITCH:
+                    return False
         return True
 
     def _without_state(self, entry: Entry) -> Entry:

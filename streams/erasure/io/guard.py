@@ -16,15 +16,15 @@ from connectors.log import LogRecord
 from connectors.timing import now_s
 from schemas.changes import DRIFT_MS_MAX, overwrites
 from schemas.clocks import pack_stamp
-from schemas.errors import EventError, NotYetError, RecordTooLargeError
+from schemas.errors import EventError, RecordTooLargeError
 from schemas.registry import Record
 from streams.erasure.ages import Age, Judge
 from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.partitions import repeatable_age
 from streams.erasure.io.regions import Regions
 from streams.erasure.io.spreading import Spreading
-from streams.erasure.io.writing import ScrubWriter
-from streams.erasure.scrubbing import PRODUCER, Scrub, history, rescue
+from streams.erasure.io.writing import write_scrubs
+from streams.erasure.scrubbing import Scrub, history, rescue
 from streams.erasure.stamps import is_erasing, safe_level_ms
 from streams.state.crdt.outcomes import changes_of
 from streams.state.partitions.manager import PartitionManager
@@ -33,6 +33,7 @@ from streams.state.records.previews import PREVIEW_OFFSET
 
 log = structlog.get_logger(__name__)
 
+_SCRUB_IDS: Final = "dwcp.erasure/"  # begin the ids of scrubs that were logged under merge rules 1
 LINGER_S: Final = 600.0  # after the last request has finished: scrubs may be on their way
 
 
@@ -85,19 +86,17 @@ class FreshGuard:
             return
         owned = self._partitions.get(partition)
         await owned.catch_up()
-        writer = ScrubWriter(owned, self._partitions.view)
-        threats = [threat for threat in threats if self._rescues(owned, [threat], 0)]
+        threats = [threat for threat in threats if self._rescues(owned, [threat])]
         if not threats:
             return
         # A region may have carried the request out since we last heard: then its write is to win.
         for region in sorted({t.region for t in threats if self._is_doubtful(partition, t)}):
             entries = {e.id: e for t in threats for e in self._ledger.of_entity(t.entity_id)}
             await self._spreading.ask(region, entries.values())
-        await writer.prepare()
         threats = [one for one in threats if self._may_threaten(partition, one, too_old)]
         try:
-            await writer.write(self._rescues(owned, threats, writer.lowest_stamp()))
-        except (NotYetError, RecordTooLargeError) as error:  # the link must not stop for ever
+            await write_scrubs(owned, self._regions.own, self._rescues(owned, threats))
+        except RecordTooLargeError as error:  # the link must not stop for ever
             log.warning("erasure.not_rescued", partition=partition, reason=error.reason)
 
     def _judge(self, partition: int, entity_id: str) -> Judge:
@@ -118,9 +117,7 @@ class FreshGuard:
         age = self._judge(partition, arrival.entity_id).age(arrival.region, arrival.offset)
         return age is Age.UNKNOWN and not arrival.is_erasing
 
-    def _rescues(
-        self, owned: OwnedPartition, threats: Sequence[_Arrival], lowest_stamp: int
-    ) -> list[Scrub]:
+    def _rescues(self, owned: OwnedPartition, threats: Sequence[_Arrival]) -> list[Scrub]:
         levels_ms: dict[str, int] = {}
         for threat in threats:
             level_ms = safe_level_ms(threat.stamp)
@@ -131,7 +128,7 @@ class FreshGuard:
             judge = replace(judge, history=history(owned.state, entity_id))
             age = repeatable_age(judge, self._regions, entity_id)
             entity = owned.entity(entity_id).unpacked()
-            plans.append(rescue(entity, age, self._regions.own, level_ms, lowest_stamp))
+            plans.append(rescue(entity, age, self._regions.own, level_ms))
         return [plan for plan in plans if plan is not None]
 
 
@@ -148,7 +145,7 @@ def _in_records(origin: str, records: Iterable[LogRecord]) -> Iterator[_Arrival]
             if stamp >= latest and "steps" not in change:  # no region takes it at its word
                 stamp = appended
             # A producer's own stamp can have any count.
-            is_by_node = "steps" in change or change["change_id"].startswith(f"{PRODUCER}/")
+            is_by_node = "steps" in change or change["change_id"].startswith(_SCRUB_IDS)
             is_by_erasure = is_by_node and is_erasing(stamp)
             if record.offset != PREVIEW_OFFSET or is_by_erasure:
                 yield _Arrival(change["entity_id"], origin, record.offset, stamp, is_by_erasure)

@@ -1,19 +1,20 @@
 """Removes the stale writes from the partitions that a node owns."""
 
 import asyncio
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
 import structlog
 
+from schemas.clocks import pack_stamp
 from schemas.errors import NotYetError, RecordTooLargeError
 from streams.erasure.ages import Age, AgeOf, Judge
 from streams.erasure.entries import Entry, Swept
 from streams.erasure.finding import Finder
 from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.regions import Regions
-from streams.erasure.io.writing import ScrubWriter
+from streams.erasure.io.writing import write_scrubs
 from streams.erasure.scrubbing import Scrub, history, rescue, scrub, stale_origins, without
 from streams.erasure.stamps import is_erasing, safe_level_ms
 from streams.state.crdt.entity import Entity
@@ -53,7 +54,7 @@ class PartitionSweeper:
         self._own = regions.own
         self._evicted: Collection[str] = ()  # as of the sweep's start
         self._finder = Finder(ledger.index)
-        self._writer = ScrubWriter(owned, view)
+        self._clock = view.staleness.clock(owned.number)
 
     async def sweep(self, entries: Sequence[Entry]) -> dict[str, Swept]:
         """Cut the partition for new requests, and cover the regions that can be covered now.
@@ -72,10 +73,11 @@ class PartitionSweeper:
         if not wanted:
             return {}
         await self._settle()
-        await self._writer.prepare()
+        if not self._clock.is_fresh:
+            await self._owned.log_writer.mark()
         entity_ids = await self._find(wanted)
         cut = self._state.vector.get(self._own, 0)
-        cut_ms = max(self._writer.now_ms(), self._state.heard_ms.get(self._own, 0))
+        cut_ms = max(self._now_ms(), self._state.heard_ms.get(self._own, 0))
         await self._scrub_all(entity_ids, new)
         await in_time_slices(self._rescue_all(entity_ids, due))
         late_ms = await in_time_slices(self._late_times_ms(entity_ids, new, cut))
@@ -93,6 +95,10 @@ class PartitionSweeper:
             for entry in entries
             if entry.id in wanted
         }
+
+    def _now_ms(self) -> int:
+        """Return a time that the broker's clock has reached."""
+        return int(self._clock.now().earliest_ms)
 
     def _is_cut(self, entry: Entry) -> bool:
         return self._number in entry.report(self._own).cuts
@@ -139,10 +145,8 @@ class PartitionSweeper:
         has_written = False
         for start in range(0, len(entity_ids), _WRITTEN_AT_ONCE):
             batch = entity_ids[start : start + _WRITTEN_AT_ONCE]
-            for is_cancelling, some in self._grouped(batch, new):
-                plans = [plan for entity_id in some if (plan := self._plan(entity_id, new))]
-                orphans = self._regions.orphans() if is_cancelling else ()
-                has_written |= await self._writer.write(plans, orphans)
+            plans = [plan for entity_id in batch if (plan := self._plan(entity_id, new))]
+            has_written |= await write_scrubs(self._owned, self._own, plans)
             await asyncio.sleep(0)
         if has_written:
             await self._settle()
@@ -156,7 +160,7 @@ class PartitionSweeper:
         for entity_id in entity_ids:
             if plan := self._rescue_plan(entity_id, due):
                 try:
-                    await self._writer.write([plan])
+                    await write_scrubs(self._owned, self._own, [plan])
                 except RecordTooLargeError as error:  # the erasure must still finish
                     log.warning("erasure.not_rescued", partition=self._number, reason=error.reason)
             await asyncio.sleep(0)
@@ -171,7 +175,7 @@ class PartitionSweeper:
         if not times_ms or (entity := self._shown(entity_id)) is None:
             return None
         age = repeatable_age(self._judge(entity_id), self._regions, entity_id)
-        return rescue(entity, age, self._own, max(times_ms) + 1, self._writer.lowest_stamp())
+        return rescue(entity, age, self._own, max(times_ms) + 1)
 
     async def _late_times_ms(
         self, entity_ids: Sequence[str], new: Collection[str], cut: int
@@ -189,17 +193,6 @@ class PartitionSweeper:
                     if entry.id in new and time_ms > entry.request.made_ms:
                         times_ms[entry.id] = max(time_ms, times_ms.get(entry.id, 0))
         return times_ms
-
-    def _grouped(
-        self, entity_ids: Sequence[str], new: Collection[str]
-    ) -> Iterator[tuple[bool, list[str]]]:
-        """Only a request's own region takes back the adds of orphans, and only once."""
-        groups: dict[bool, list[str]] = {}
-        for entity_id in entity_ids:
-            requests = (entry.request for entry in self._ledger.of_entity(entity_id))
-            is_ours = any(one.id in new and one.region == self._own for one in requests)
-            groups.setdefault(is_ours, []).append(entity_id)
-        yield from groups.items()
 
     def _judge(self, entity_id: str, new: Collection[str] = ()) -> Judge:
         entries, cutting = self._ledger.of_entity(entity_id), {self._own: new}
@@ -223,7 +216,8 @@ class PartitionSweeper:
         entity = self._shown(entity_id)
         assert entity is not None, "an emptied entity stays until it is collected"
         # As late as the request, so that it also beats what an older release has yet to send.
-        lowest = self._writer.lowest_stamp(max(entry.request.made_ms for entry in judge.entries))
+        made_ms = max(entry.request.made_ms for entry in judge.entries)
+        lowest = pack_stamp(max(min(made_ms, self._now_ms()) - 1, 0))
         age = repeatable_age(judge, self._regions, entity_id)
         is_first = any(entry.id in new for entry in judge.entries)
         bases = stored.bases.of_nodes(self._own) if stored.bases and is_first else {}

@@ -85,7 +85,6 @@ class Membership:
         self._residencies: dict[str, tuple[RegionEntry, Residency]] = {}
         # What our entry says of all our nodes. While one is None, the stored entry's value stays.
         self._merge_rules: int | None = None
-        self._rules_awaited: tuple[str, ...] | None = None
         self._erases: bool | None = None
         store.listeners.append(self._on_news)
 
@@ -238,10 +237,6 @@ class Membership:
         self._erases = erases
         self._on_news()
 
-    def declare_rules_awaited(self, regions: tuple[str, ...] | None) -> None:
-        """Set `RegionEntry.rules_awaited` at the next `refresh`; None if this node cannot tell."""
-        self._rules_awaited = regions
-
     def announce(self) -> None:
         """Publish our entry now, if it has changed."""
         self.store.announce(self._own_entry())
@@ -279,7 +274,7 @@ class Membership:
         return known[1]
 
     def _own_entry(self) -> RegionEntry:
-        peers, rules, awaited = self.peers, self._merge_rules, self._rules_awaited
+        peers, rules = self.peers, self._merge_rules
         stored = self.directory.entries.get(self.region, RegionEntry())
         return RegionEntry.model_validate(
             {
@@ -290,7 +285,6 @@ class Membership:
                 "clear_text": sorted(self.residency.clear_text),
                 "merge_rules": stored.merge_rules if rules is None else rules,
                 "notes_reviews": stored.notes_reviews or rules is not None,
-                "rules_awaited": stored.rules_awaited if awaited is None else awaited,
                 "erases": stored.erases if self._erases is None else self._erases,
                 **self.residency.to_json(),
             }

@@ -1,6 +1,5 @@
 """What a dump keeps of counters, sets and concurrent fields, and how entities are written back."""
 
-import json
 from collections import defaultdict
 from collections.abc import Container, Iterator, Sequence
 from typing import Any, Final, NamedTuple
@@ -15,7 +14,7 @@ from streams.state.crdt.reading import contributions, layers, shown_type
 from streams.state.rules.excerpts import extent
 
 PATCH_BYTES: Final = 128 << 10
-_TOTAL_MAX: Final = AMOUNT_MAX << 20  # a counter is restored in steps
+_TOTAL_MAX: Final = AMOUNT_MAX << 20
 
 
 class TypedField(NamedTuple):
@@ -37,7 +36,7 @@ def typed_fields(entity: Entity) -> list[TypedField]:
     """Return what an entity's document alone cannot restore, in the order it was written."""
     roots = set()
     fields = []
-    # Under rules 1 a put shows again what a tombstone hides, so a restore has to allow for it.
+    # A put would show again the fields of merge rules 1 that a tombstone hides.
     items = entity.shown(_dumped_keys(entity)) if entity.is_visible else list(entity.fields.items())
     for path, field, value in layers(item for item in items if item[0][0]):
         root = segments(path)[0]
@@ -108,7 +107,7 @@ def document_patches(document: dict[str, Any], typed: Sequence[TypedField]) -> l
     """Return patches that build a document from an empty one, the largest first.
 
     Patches can grow an entity beyond the size and depth of any one change. Typed fields are left
-    to `restoring_writes`, because a set's list cannot be split.
+    to `replacing_writes`, because a set's list cannot be split.
     """
     patches: list[dict[str, Any]] = []
     room_bytes = 0
@@ -138,53 +137,22 @@ def _members(
             yield size_bytes, path, value
 
 
-def ending_writes(
-    surplus: TypedField, document: dict[str, Any], merge_rules: int
-) -> Iterator[dict[str, Any]]:
-    """Yield the changes that end a field which a dump lacks, after the put of its document."""
-    if merge_rules == 1 and surplus.type != "concurrent" and surplus.value:
-        yield from restoring_writes(emptied(surplus), surplus.value)
-    path = extent(document, surplus.path)
-    if (value := value_at(document, path)) is Missing.ABSENT:
-        yield {"remove": [path]}
-    elif merge_rules == 1:
-        yield {"patch": {path: value}}
-
-
-def emptied(field: TypedField) -> TypedField:
-    """Return a field with a total of 0, or without members."""
-    return field._replace(value=0 if field.type == "counter" else [])
+def ending_writes(path: str, document: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yield the changes that end a typed field which a dump lacks, after its document's put."""
+    outer_path = extent(document, path)
+    if value_at(document, outer_path) is Missing.ABSENT:
+        yield {"remove": [outer_path]}
 
 
 def replacing_writes(field: TypedField) -> Iterator[dict[str, Any]]:
-    """Yield the changes that give a field the dump's value under merge rules 2."""
+    """Yield the changes that give one of the `shown_fields` the dump's value."""
     path, kind, value = field
     if kind == "counter":
         yield {"patch": {path: value}, "add": {path: 0}}
-        return
-    if kind == "set":
-        yield {"patch": {path: []}}
-    yield from restoring_writes(field, None)
-
-
-def restoring_writes(field: TypedField, current: Any) -> Iterator[dict[str, Any]]:
-    """Yield the changes that bring a field of merge rules 1 from `current` to the dump's value."""
-    path, kind, value = field
-    if kind == "counter":
-        missing = value - (current or 0)
-        while abs(missing) > AMOUNT_MAX:
-            step = AMOUNT_MAX if missing > 0 else -AMOUNT_MAX
-            yield {"add": {path: step}}
-            missing -= step
-        yield {"add": {path: missing}}
     elif kind == "set":
-        wanted = {json.dumps(member, sort_keys=True) for member in value}
-        # Only a discard can create an empty set.
-        for member in current or ([] if value else [None]):
-            if json.dumps(member, sort_keys=True) not in wanted:
-                yield {"discard": {path: [member]}}
+        yield {"patch": {path: []}}
+        if not value:  # only a discard can create an empty set
+            yield {"discard": {path: [None]}}
         yield from ({"insert": {path: [member]}} for member in value)
-    elif kind == "concurrent":
-        yield from ({"concurrent": {path: sibling}} for sibling in value)
     else:
-        yield {"remove": [path]} if kind == "removed" else {"patch": {path: value}}
+        yield from ({"concurrent": {path: sibling}} for sibling in value)

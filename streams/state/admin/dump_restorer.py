@@ -1,9 +1,7 @@
 """Writes a dump's documents, counters, sets and concurrent fields back into a region.
 
-Under merge rules 1 a counter can only be added to, so its current total is read first: otherwise
-restoring twice, or into a region that still has the entity, would double it. The rules and the
-total come from Kafka, because a node may be down or behind. So do the lifetime and the typed fields
-that a put would keep, although the dump lacks them.
+A put keeps an entity's lifetime and typed fields, although the dump may lack them. So those are
+read first. They come from Kafka, because a node may be down or behind.
 """
 
 import asyncio
@@ -16,7 +14,7 @@ from connectors.producer import StateProducer
 from connectors.records import records_until
 from connectors.regions import region_of, state_partition_count
 from schemas.changes import dump_text, is_too_deep
-from schemas.errors import DwcpError, EventError, LogError, RecordTooLargeError
+from schemas.errors import DwcpError, EventError, LogError, NotYetError, RecordTooLargeError
 from schemas.ids import Dot
 from schemas.lifetimes import TTL
 from schemas.log_trouble import RetentionOverrunError
@@ -27,10 +25,8 @@ from streams.state.admin.backup import (
     PATCH_BYTES,
     TypedField,
     document_patches,
-    emptied,
     ending_writes,
     replacing_writes,
-    restoring_writes,
     shown_fields,
     typed_fields,
 )
@@ -59,8 +55,8 @@ class DumpRestorer:
         self._region = region
         self._partition_count = 0
         self._seen: dict[int, dict[str, int]] = {}  # other regions' offsets, by partition
-        self._switched: set[int] = set()  # partitions under merge rules 2
-        self._held: dict[str, dict[FieldKey, TypedField]] = {}  # by entity
+        self._unswitched: set[int] = set()  # partitions that only earlier releases have owned
+        self._held: dict[str, set[FieldKey]] = {}  # typed fields, by entity
         self._expiring: set[str] = set()
         self.read_error: DwcpError | None = None
 
@@ -81,14 +77,16 @@ class DumpRestorer:
         Raises:
             LogError: The current values of typed fields cannot be read.
             InvalidChangeError: A value cannot be written.
+            NotYetError: Its partition follows merge rules 1, which would give other values.
         """
-        if fields and await self._partition_of(entity_id) in self._switched:
-            fields = shown_fields(fields)  # under these rules, a hidden one would replace the rest
+        fields = shown_fields(fields)  # a hidden one would replace the rest
         if replaces and self.read_error is None:
             try:
                 await self._partition_of(entity_id)
             except DwcpError as error:  # a login that may only write can restore plain documents
                 self.read_error = error
+        if fields or (replaces and entity_id in self._held):
+            await self._require_switch(entity_id)
         try:
             stored = await self._write_document(entity_id, entity_type, document, fields)
         except LogError as error:
@@ -101,7 +99,6 @@ class DumpRestorer:
             stored += await self._write_fields(entity_id, fields)
         if ttl_s or (replaces and entity_id in self._expiring):
             self._expiring.add(entity_id)
-            # On its own, so that merge rules 1 reject no more than the lifetime.
             stored.append(await self._producer.write_fields(entity_id, {TTL: ttl_s}))
         return stored[0] if len(stored) == 1 else asyncio.gather(*stored)
 
@@ -139,20 +136,26 @@ class DumpRestorer:
             self._remember(await self._read(partition))
         return partition
 
+    async def _require_switch(self, entity_id: str) -> None:
+        partition = await self._partition_of(entity_id)
+        if partition in self._unswitched:
+            raise NotYetError(
+                f"entity = {entity_id!r:.200}: partition {partition} still follows merge rules 1, "
+                "which cannot restore counters and sets: upgrade and start the region's nodes first"
+            )
+
     async def _end_surplus(
         self, entity_id: str, document: dict[str, Any], fields: Sequence[TypedField]
     ) -> "list[asyncio.Future[Dot]]":
         partition = await self._partition_of(entity_id)
         token = write_token({partition: self._seen[partition]})
-        merge_rules = 2 if partition in self._switched else 1
-        held = self._held[entity_id]
+        surplus = self._held[entity_id] - {(field.path, field.type) for field in fields}
         stored = []
-        for key in sorted(held.keys() - {(field.path, field.type) for field in fields}):
+        for path, _ in sorted(surplus):
             stored += [
                 await self._producer.write_fields(entity_id, change, token=token)
-                for change in ending_writes(held[key], document, merge_rules)
+                for change in ending_writes(path, document)
             ]
-            held[key] = emptied(held[key])
         return stored
 
     async def _write_fields(
@@ -160,10 +163,8 @@ class DumpRestorer:
     ) -> "list[asyncio.Future[Dot]]":
         partition, stored = await self._partition_of(entity_id), []
         for field in fields:
-            held = self._held.get(entity_id, {}).get((field.path, field.type))
             token = write_token({partition: self._seen[partition]})
-            changes = restoring_writes(field, held and held.value)
-            for change in replacing_writes(field) if partition in self._switched else changes:
+            for change in replacing_writes(field):
                 stored.append(await self._producer.write_fields(entity_id, change, token=token))
                 if field.type == "concurrent":  # further values must not replace the first
                     token = write_token({partition: {self._region: 0}})
@@ -172,13 +173,13 @@ class DumpRestorer:
 
     def _hold(self, entity_id: str, field: TypedField) -> None:
         if field.type not in ("register", "removed"):
-            self._held.setdefault(entity_id, {})[field.path, field.type] = field
+            self._held.setdefault(entity_id, set()).add((field.path, field.type))
 
     def _remember(self, state: PartitionState) -> None:
         others = state.vector.keys() - {self._region}
         self._seen[state.partition] = {region: state.vector[region] for region in others}
-        if state.merge_rules(self._region) > 1:
-            self._switched.add(state.partition)
+        if state.merge_rules(self._region) == 1:
+            self._unswitched.add(state.partition)
         for entity_id, entity in state.entities.items():
             for field in typed_fields(entity):
                 self._hold(entity_id, field)

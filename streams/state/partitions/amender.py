@@ -6,15 +6,19 @@ letters of the refused changes are durable. A new owner reviews only what follow
 
 A killed owner can leave changes unreviewed. Its successor orders them by append time, so for
 concurrent writes its verdict can differ from what readers saw.
+
+Reviews begin after the log's first *switch* record. What stands before it follows merge rules 1.
 """
 
 import asyncio
+import contextlib
 import weakref
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
+from connectors.errors import CorruptBatchError
 from connectors.log import LogRecord, NewRecord
 from connectors.records import records_until
 from schemas.amendments import SWITCH
@@ -23,6 +27,7 @@ from schemas.errors import (
     ConflictError,
     DwcpError,
     LogUnavailableError,
+    OffsetOutOfRangeError,
     RecordTooLargeError,
 )
 from schemas.registry import encode_event, event_header
@@ -36,7 +41,7 @@ from streams.state.partitions.oversized import append_or_dead_letter
 from streams.state.partitions.previews import Previews
 from streams.state.records.conversion import original_offset
 from streams.state.records.dead_letters import Place
-from streams.state.records.previews import Reviewed, reviewed_header
+from streams.state.records.previews import Reviewed, reviewed_end_of, reviewed_header
 from streams.state.rules.amending import Amending, Refusal
 from streams.state.rules.steps import Draft
 from streams.state.rules.unapplied import Amendment
@@ -50,7 +55,7 @@ OPEN_TRANSACTION_S: Final = 5.0  # that a recovery waits before it is tried agai
 
 
 class Amender:
-    """Reviews the records of our log under merge rules 2, and writes what that yields.
+    """Reviews the records of our log, and writes what that yields.
 
     Attributes:
         written_end: The offset after the last record that this owner has appended to our log.
@@ -80,17 +85,11 @@ class Amender:
         self._inherited_end = 0  # the amendments of earlier owners stand before it
         self._writing_from: int | None = None  # the first change that the open transaction amends
         self._has_news = False  # for the note
-        self._is_switching = False
         self._letters: list[tuple[LogRecord, Refusal]] = []
         self._refusals: OrderedDict[tuple[int, int], ConflictError] = OrderedDict()
         self._lock = asyncio.Lock()
         self._writes: list[asyncio.Task[None]] = []
         self._failure: DwcpError | None = None
-
-    @property
-    def is_on(self) -> bool:
-        """Whether our log has switched to merge rules 2."""
-        return self._region in self._state.switches
 
     @property
     def reviewed(self) -> Reviewed:
@@ -108,8 +107,10 @@ class Amender:
         self.previews.load(self._snapshots.previews)
         self._inherited_end = end
         note = self._snapshots.review_note
-        # Without a note there was no switch, or the snapshots are lost and nobody can tell.
-        self._reviewed_end = end if note is None else note.reviewed_end
+        if note is not None:
+            self._reviewed_end = note.reviewed_end
+        elif await self._has_verdicts(end):  # the snapshots are lost, and nobody can tell how far
+            self._reviewed_end = end
         self.amending.unseen.uncopied = None if note is None else note.unseen
         if note is None or not note.has_unapplied:
             return
@@ -125,9 +126,7 @@ class Amender:
         """Apply a record of our log, and review it unless an earlier owner has."""
         if record.headers and record.offset >= self._state.vector.get(self._region, 0):
             self._snapshots.receipts.note(record)
-        if not self.is_on and self._lifecycle.phase is Phase.ACTIVE:
-            return self._state.apply(record.value, position, self._context.surprises)
-        if not self.is_on or record.offset < self._reviewed_end:
+        if self._region not in self._state.switches or record.offset < self._reviewed_end:
             return self._state.apply(record.value, position)
         original = original_offset(record) if record.headers else None
         self.amending.original_offset = original
@@ -148,8 +147,8 @@ class Amender:
 
     def note_merged(self, entities: list[Entity]) -> None:
         """Note that another region's changes were applied, which later reviews must see."""
-        self._has_news |= self.is_on
-        if self.is_on and self._lifecycle.phase is Phase.ACTIVE:
+        self._has_news = True
+        if self._lifecycle.phase is Phase.ACTIVE:
             self.amending.note_merged(entities)
             if self.amending.unwritten_bytes:
                 self.start_write()
@@ -178,15 +177,20 @@ class Amender:
 
     def start_write(self) -> None:
         """Start a transaction, unless one is waiting behind the one that is under way."""
-        if self.is_on and len(self._writes) <= 1 and self._lifecycle.phase is Phase.ACTIVE:
+        if len(self._writes) <= 1 and self._lifecycle.phase is Phase.ACTIVE:
             self._start()
 
     async def switch(self) -> None:
-        """Append the switch to merge rules 2, unless that has been done."""
-        if not self.is_on and not self._is_switching:
-            self._is_switching = True
-            self._reviewed_end = 0
+        """Append a switch to a replayed log that has none, and leave a note for the next owner.
+
+        It may stand behind an open transaction, and be applied only later. All that is appended
+        from now on follows merge rules 2 nevertheless.
+        """
+        if self._region not in self._state.switches:
             await _finished(self._start([NewRecord(None, SWITCH)]))
+        elif self._snapshots.review_note is None:
+            self._has_news = True
+            await self.flush()
 
     async def flush(self) -> None:
         """Return when the results of all reviews so far are durable.
@@ -194,8 +198,7 @@ class Amender:
         Raises:
             DwcpError: They may not be, and the partition is lost.
         """
-        if self.is_on:
-            await _finished(self._start())
+        await _finished(self._start())
 
     async def amend(self) -> int:
         """Write the amendments of all that is applied, and return the offset after the last."""
@@ -304,6 +307,20 @@ class Amender:
         place = Place(STATE, self._state.partition, record.offset, version.change_index)
         alone = record._replace(value=as_batch(change["change_id"].rpartition("/")[0], change))
         return place, alone, error
+
+    async def _has_verdicts(self, end: int) -> bool:
+        """Tell whether an owner has reviewed our log. A switch alone may be another node's."""
+        partition = self._state.partition
+        start = {partition: self._positions[STATE]}
+        records = records_until(self._context.log, STATE, start, {partition: end})
+        try:
+            async with contextlib.aclosing(records):
+                async for _, record in records:
+                    if reviewed_end_of(record) is not None:
+                        return True
+        except (CorruptBatchError, OffsetOutOfRangeError):  # the replay stops the partition
+            return True
+        return False
 
     async def _decided_end(self) -> int:
         """Return an offset below which all that earlier owners have committed can be read."""

@@ -50,7 +50,7 @@ CONSUMER_S: Final = 0.05  # that we wait for the consumer, before we read from K
 class RecordApplier:
     """The applier feeds one partition with the records of both topics, each in order.
 
-    Under merge rules 2 there is also an order between the topics. For example, a producer here
+    There is also an order between the topics. For example, a producer here
     sets `/n` to 0, and a moment later another region's add to `/n` arrives. The consumer may
     deliver the add first. The review of the set would then take the add for a write that the
     producer had seen, and reset it. So our log is applied to its end before any copy is. Only if
@@ -244,7 +244,7 @@ class RecordApplier:
         run = consecutive(records, start)
         if topic == STATE:
             return await self._runs.apply_own(run)
-        if self._amender.is_on and self._lifecycle.phase is Phase.ACTIVE:
+        if self._lifecycle.phase is Phase.ACTIVE:
             if _is_time_mark(records[start]):
                 # Time marks change no entity, so an idle node need not ask where our log ends.
                 run = takewhile(_is_time_mark, run)

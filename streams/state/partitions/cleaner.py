@@ -51,7 +51,7 @@ class PartitionCleaner:
     def collect(self, bucket: int) -> None:
         """Collect the garbage of a bucket."""
         origins = self._view.possible_origins
-        if self._amender.is_on:  # some garbage counts in the fingerprint, so all must drop it alike
-            neighbours = self._view.neighbour_vectors(self._state.partition)
-            self._amender.amending.sweep(bucket, origins, neighbours)
+        neighbours = self._view.neighbour_vectors(self._state.partition)
+        # Some garbage counts in the fingerprint, so all regions must drop it alike.
+        self._amender.amending.sweep(bucket, origins, neighbours)
         self._state.collect(bucket, origins)

@@ -15,7 +15,6 @@ from streams.state.partitions.log_ends import LogEnds
 from streams.state.partitions.view import StateView
 from streams.state.records.dead_letter_writer import DeadLetterWriter
 from streams.state.records.schema_ids import SchemaIds
-from streams.state.rules.surprises import Surprises
 
 
 class ArrivalGuard(Protocol):
@@ -46,7 +45,6 @@ class PartitionContext:
         superseded: Those of them that have lost by their timestamps, by origin.
         duplicates: Records that came again and were ignored, by origin.
         visible_ms: Produce-to-visible times of other regions' changes.
-        surprises: Our changes that merge rules 1 gave an unexpected result.
     """
 
     log: Log
@@ -63,4 +61,3 @@ class PartitionContext:
     superseded: Counter[str] = field(default_factory=Counter)
     duplicates: Counter[str] = field(default_factory=Counter)
     visible_ms: Histogram = field(default_factory=Histogram)
-    surprises: Surprises = field(default_factory=Surprises)

@@ -58,8 +58,6 @@ class OwnLogWriter:
 
     async def mark(self) -> int:
         """Append an empty batch that says how far our log is reviewed; return its append time."""
-        if not self._amender.is_on:
-            return await self._marker.append((), self._positions[STATE])
         reviewed_end = self._amender.reviewed.end
         marked_ms = await self._marker.append(reviewed_header(reviewed_end), self._positions[STATE])
         self._marked_end = reviewed_end

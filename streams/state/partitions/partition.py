@@ -17,7 +17,7 @@ partition is also *stopped*: no node recovers it until an operator decides.
 
 Applying a record of our log can append another one to it. A *conversion* repeats a change in the
 form that all regions read, if it came as JSON or in a registry's schema. An *amendment* carries the
-result of a change's review under merge rules 2.
+result of a change's review.
 """
 
 import asyncio
@@ -48,7 +48,6 @@ from streams.state.partitions.recovery import RecoveryReplay
 from streams.state.partitions.runs import RunApplier, RunCollaborators
 from streams.state.partitions.snapshot_taker import SnapshotTaker
 from streams.state.records.pauses import Pause
-from streams.state.records.previews import Reviewed
 from streams.state.snapshots.loading import SnapshotLoad, load_snapshot
 from streams.state.snapshots.previews import PreviewKey
 from streams.state.snapshots.store import SnapshotStore
@@ -79,7 +78,7 @@ class OwnedPartition:
         receipts: What became of the writes with an idempotency key.
         log_writer: Appends the owner's changes and time marks to our log.
         replicas: Appends other regions' records to the replica topic.
-        amender: Reviews our log's changes under merge rules 2, and appends their amendments.
+        amender: Reviews our log's changes, and appends their amendments.
         detours: Reroute the changes that were produced to the wrong partition.
         notes: Keep other features' progress for the next owner.
         cleaner: Expires entities, and collects garbage.
@@ -148,6 +147,7 @@ class OwnedPartition:
             snapshot_s = round(time.monotonic() - began_s, 3)
             replay = RecoveryReplay(self._core, self._applier, self.amender, self.detours.own)
             record_count = await replay.run(delivered)
+            await self.amender.switch()
             await self._hide_expired()
             self._become_active()
             for topic in APPLIED:  # the consumer has gone on meanwhile
@@ -305,11 +305,6 @@ class OwnedPartition:
         """Whether some applied records have yet to take effect, by their conversions."""
         return self.positions[STATE] < self._applier.hidden.converted_end
 
-    @property
-    def reviewed(self) -> Reviewed | None:
-        """How far the verdicts on our log are durable; None under merge rules 1."""
-        return self.amender.reviewed if self.amender.is_on else None
-
     def applied(self) -> tuple[int, dict[str, int]]:
         """Return the position in the replica topic, and a copy of the version vector."""
         return self.positions[REPLICA], dict(self.state.vector)
@@ -346,8 +341,7 @@ class OwnedPartition:
             PartitionNotHeldError: The partition is no longer active.
         """
         await self.tell_guards(buckets.entities)
-        if self.amender.is_on:
-            await self._review_own_first(arrived_s)
+        await self._review_own_first(arrived_s)
         await self._check_own_log_covers(buckets)
         self.state.note_switches(buckets.switches)
         changed: list[Entity] = []

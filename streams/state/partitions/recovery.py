@@ -15,10 +15,10 @@ from streams.topics import APPLIED, REPLICA, STATE
 class RecoveryReplay:
     """The replay of a recovery applies all that the topics have beyond the snapshot.
 
-    Under merge rules 1 the order of the two topics does not matter. Under rules 2 it does, because
-    a change's review must see what its writer had seen. For example, the last owner has noted that
-    it had reviewed our log up to offset 40 when the replica topic stood at 70. The replay goes to
-    that point first. Only the changes from 40 on are reviewed, each after the earlier copies.
+    The order of the two topics matters, because a change's review must see what its writer had
+    seen. For example, the last owner has noted that it had reviewed our log up to offset 40 when
+    the replica topic stood at 70. The replay goes to that point first. Only the changes from 40 on
+    are reviewed, each after the earlier copies.
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class RecoveryReplay:
         raise OpenTransactionError(topic, number, end)
 
     async def _replay_own_log(self, note: ReviewNote, ends: Mapping[str, int]) -> int:
-        """Replay our log under merge rules 2, with the copies that its reviews must see."""
+        """Replay our log, with the copies that its reviews must see."""
         applier = self._applier
         count = await applier.replay(STATE, min(note.reviewed_end, ends[STATE]))
         count += await applier.replay(REPLICA, min(note.replica_offset, ends[REPLICA]))

@@ -67,7 +67,7 @@ class RunCollaborators(NamedTuple):
         snapshots: Keep a checksum of what is applied, for the next manifest.
         replicas: Appends other regions' records, and must know which are stored already.
         converter: Rewrites a record of our log that only some nodes can read, such as JSON.
-        amender: Reviews the changes of our log under merge rules 2.
+        amender: Reviews the changes of our log.
         detour: Takes a change that was produced to the wrong partition to the right one.
     """
 
@@ -305,8 +305,8 @@ class RunApplier:
     def _count_superseded(self, position: Position, losers: Sequence[SupersededChange]) -> None:
         """Count the changes of a record that have lost, before later records change the overlay.
 
-        Under merge rules 2, a change whose origin had seen the newer write wins all the same: its
-        amendment writes it again above that. A refused change has a dead letter instead.
+        A change whose origin had seen the newer write wins all the same: its amendment writes it
+        again above that. A refused change has a dead letter instead.
         """
         if self._lifecycle.phase is Phase.RECOVERING:  # an earlier owner may have counted them
             return

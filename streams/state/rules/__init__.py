@@ -9,8 +9,8 @@ review. A review sees only the part of the entity that its change concerns (`sco
 as it will be after the amendments that are still under way (`overlay`). Readers see it so too.
 `overtaking` decides where the copy of a misplaced change acts.
 
-Under rules 1 nothing can be amended, so the HTTP route translates or refuses: `translation`.
-Under both, it tries a change before it stores it: `trial`. `surprises` counts what gets past it.
+The HTTP route tries a change before it stores it: `trial`. Records from before their log's switch
+follow merge rules 1, and get no review: `streams.state.crdt.rules1`.
 
 For example, US has added 30 to `/n`. A producer in EU then puts `{"n": 50}`, at offset 7:
 

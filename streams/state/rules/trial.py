@@ -4,15 +4,16 @@ from collections.abc import Callable
 from functools import cached_property, partial
 from typing import Any, Final
 
+from schemas.amendments import MERGE_RULES
 from schemas.changes import StateChange
 from schemas.clocks import stamp_wall_ms
-from schemas.errors import ConflictError, InvalidChangeError
+from schemas.errors import ConflictError
 from schemas.event_times import EVENT_TIME, with_event_time
 from schemas.field_writes import field_deltas
 from schemas.ids import Version
-from schemas.lifetimes import NEEDS_RULES_2, TTL
+from schemas.lifetimes import TTL
 from schemas.tokens import read_token
-from schemas.written_changes import Content
+from schemas.written_changes import Content, Written
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import PartitionState
 from streams.state.rules.amending import Amending
@@ -20,10 +21,9 @@ from streams.state.rules.excerpts import Cipher
 from streams.state.rules.scopes import unshare_written
 from streams.state.rules.screening import is_self_sufficient
 from streams.state.rules.steps import UNWRITTEN
-from streams.state.rules.translation import Written, translate
 
-# Under merge rules 2, a change without effect has to keep its place in its record, because refusals
-# are found by index. Removing a member that nobody has creates no entity.
+# A change without effect has to keep its place in its record, because refusals are found by index.
+# Removing a member that nobody has creates no entity.
 _UNUSED_PATH: Final = "/dwcp.nothing"
 
 
@@ -38,7 +38,7 @@ class Trial:
         cipher: The node's keys.
 
     Attributes:
-        amendment_bytes: Under merge rules 2, about the size of the amendments that will follow.
+        amendment_bytes: About the size of the amendments that will follow.
     """
 
     def __init__(
@@ -49,50 +49,28 @@ class Trial:
         self._entity = entity
         self._vector = state.vector
         self._partition = state.partition
-        self._rules = state.merge_rules(region)
         self._cipher = cipher
         self._state = state
-        if self._rules == 1 and entity.newest is not None:  # the writer waits until it wins
-            stamp = max(stamp, entity.newest.stamp + 1)
         self._version = Version(stamp, region, UNWRITTEN - 1, 0)
 
-    def run(
-        self,
-        written: Written,
-        content: Content | None = None,
-        *,
-        is_last: bool,
-        may_omit: bool = True,
-    ) -> Written | None:
-        """Return what to write for a change: itself, unless merge rules 1 need a translation.
+    def run(self, written: Written, content: Content | None = None, *, is_last: bool) -> Written:
+        """Return what to write for a change; `content` spares encoding it again.
 
-        Removing or discarding from an unknown entity must not create it. Under rules 1 every patch
-        would, so the result is None. Without `may_omit`, the entity may only be hidden as yet.
-        `content` spares encoding the change again.
+        That is the change itself, unless it discards from an unknown entity, which would create it.
 
         Raises:
             ConflictError: It cannot be applied.
-            InvalidChangeError: It needs merge rules 2.
         """
-        given = written
-        may_omit &= EVENT_TIME not in written  # an earlier event may yet create the entity
-        if TTL in written and self._rules == 1:
-            raise InvalidChangeError(TTL, written[TTL], NEEDS_RULES_2)
-        if may_omit and self._only_takes_away(written) and self._is_unknown():
+        is_timed = EVENT_TIME in written  # an earlier event may yet create the entity
+        if not is_timed and self._only_takes_away(written) and self._is_unknown():
             if TTL in written:
                 raise ConflictError(
                     f"entity = {written['entity']!r:.200}: there is none to renew; put it"
                 )
-            if self._rules == 1:
-                return None
             if "discard" in written:
                 removed = written.get("remove") or [_UNUSED_PATH]
-                written = {"entity": written["entity"], "remove": removed}
-        if self._rules == 1:
-            written = translate(self._entity, written, self._cipher)
-        if self._rules == 1 and is_last:
-            return written
-        if content is None or written is not given:
+                written, content = {"entity": written["entity"], "remove": removed}, None
+        if content is None:
             content = Content.of(written)
         change = _as_change(written, content)
         if not is_last or not self._needs_no_review(change):
@@ -132,9 +110,7 @@ class Trial:
             return False
         if entity.document is None:
             entity = self._amending.view(entity)
-        is_deleted = entity.version is not None and (
-            self._rules == 1 or self._version.stamp <= entity.hidden_until
-        )
+        is_deleted = entity.version is not None and self._version.stamp <= entity.hidden_until
         return not entity.exists and not is_deleted
 
     def _writable(self, change: StateChange) -> Entity:
@@ -149,14 +125,11 @@ class Trial:
         version = self._version_of(change)
         self._version = self._version._replace(change_index=version.change_index + 1)
         apply: Callable[[], int | None] = partial(
-            entity.apply, change, version, self._vector, self._rules
+            entity.apply, change, version, self._vector, MERGE_RULES
         )
         if TTL in change:
             time_ms = stamp_wall_ms(version.stamp)
             apply = partial(entity.apply_with_lifetime, change, version, self._vector, time_ms)
-        if self._rules == 1:
-            apply()
-            return
         self._amending.review(entity, change, version, apply)
         for refusal in self._amending.take_refusals():
             raise refusal.error

@@ -4,8 +4,8 @@ Writes with a key or condition go through the partition's fenced writer. So if a
 taken over and decided meanwhile, the append fails. A round's partitions share a transaction
 (`connectors.shared_transactions`), which is read back. All other writes share the node's producer.
 
-Under merge rules 2, a patch also waits for its review. That differs from the decision only if a
-record of a Kafka producer or of another region has landed in between.
+A patch also waits for its review. That differs from the decision only if a record of a Kafka
+producer or of another region has landed in between.
 """
 
 import asyncio
@@ -25,7 +25,6 @@ from schemas.errors import (
     RecordTooLargeError,
 )
 from schemas.ids import Dot
-from schemas.state_records import MARK
 from schemas.tokens import join_positions
 from streams.state.partitions.lifecycle import Phase, not_active
 from streams.state.partitions.partition import OwnedPartition
@@ -49,7 +48,7 @@ class Drafted(NamedTuple):
 
 
 Drafts = Mapping[int, Drafted]
-"""By index in the request. A change without effect has none."""
+"""By index in the request."""
 
 
 @dataclass(slots=True)
@@ -77,9 +76,8 @@ class Part:
         """Whether a patch needs the owner that decided it, and that has lost the partition."""
         if self.partition is None or self.partition.phase is Phase.ACTIVE:
             return False
-        needs_owner = self.decision.is_translated or self.partition in self.decision.awaited
         changes = self.write.request.changes
-        return needs_owner and any(changes[index].is_patch for index in self.indexes)
+        return any(changes[index].is_patch for index in self.indexes)
 
     def note_failure(self, error: DwcpError) -> None:
         """Make an error the outcome of all its changes."""
@@ -95,7 +93,6 @@ class Appender:
     """Its methods take the parts of one partition. Errors of Kafka become their outcomes."""
 
     def __init__(self, view: StateView, producer: StateProducer, own_log: OwnLog) -> None:
-        self._view = view
         self._region = view.region
         self._producer = producer
         self._log = own_log
@@ -141,29 +138,20 @@ class Appender:
             await self._confirm(partition, parts)
 
     async def _send(self, parts: list[Part]) -> list[tuple[Part, int, Awaitable[Dot]]]:
-        """Hand changes to the producer. Those without effect get the place of an empty batch."""
         sent: list[tuple[Part, int, Awaitable[Dot]]] = []
-        mark = None
         for part in parts:
             if part.is_outdated:  # the next owner may have changed what it would overwrite
                 part.note_failure(not_active(part.number))
                 continue
             traceparent.set(part.write.trace)
             for index in part.indexes:
-                if (draft := part.drafts.get(index)) is None:
-                    mark = mark or asyncio.ensure_future(self._mark(part.number))
-                    sent.append((part, index, mark))
-                    continue
+                draft = part.drafts[index]
                 try:
                     stored = await self._producer.send(draft.change, after=draft.after)
                     sent.append((part, index, stored))
                 except DwcpError as error:
                     part.write.result.outcomes[index] = Failed(error)
         return sent
-
-    async def _mark(self, partition: int) -> Dot:
-        (offset,) = await self._view.staleness.clock(partition).append(NewRecord(None, MARK))
-        return Dot(self._region, partition, offset, 0)
 
     def _end_append(self, parts: list[Part]) -> None:
         """From here on, a conflicting write waits for these offsets instead of the turns."""

@@ -11,11 +11,11 @@ from schemas.field_writes import needs_seen
 from schemas.ids import Dot
 from schemas.lifetimes import TTL
 from schemas.tokens import write_token
+from schemas.written_changes import Written
 from streams.state.crdt.field_types import member_text
 from streams.state.partitions.manager import PartitionManager
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.rules.steps import UNWRITTEN
-from streams.state.rules.translation import Written
 from streams.state.rules.trial import Trial
 from streams.state.writes.conditions import check_condition
 from streams.state.writes.repeats import KeyedChanges, RecordPlan
@@ -36,11 +36,11 @@ class Decision:
     Attributes:
         owned: The partitions that it was decided on, by number.
         repeated: The outcomes of the changes that an earlier attempt has stored.
-        effective: What to write for the others, except those that have no effect.
+        effective: What to write for the others.
         fenced: With a key or condition, the records for each partition's fenced writer.
         ownerless: The changes whose partitions this node does not own.
         awaited: The partitions whose reviews the answer has to wait for.
-        is_translated: Something is written in another form, which depends on the entity's value.
+        is_rewritten: Something is written in another form, which depends on the entity's value.
         amendment_bytes: By entity, about the size of the amendments that will follow.
     """
 
@@ -50,7 +50,7 @@ class Decision:
     fenced: dict[OwnedPartition, list[RecordPlan]] = field(default_factory=dict)
     ownerless: set[int] = field(default_factory=set)
     awaited: set[OwnedPartition] = field(default_factory=set)
-    is_translated: bool = False
+    is_rewritten: bool = False
     amendment_bytes: dict[str, int] = field(default_factory=dict)
 
 
@@ -87,12 +87,8 @@ class Decider:
             if not partition.has_settled or keyed.may_be_unapplied(partition.receipts)
         ]
 
-    def decide(self, *, may_omit: bool = True) -> Decision:
-        """Return what to append, or raise the `DwcpError` that refuses the whole request.
-
-        Args:
-            may_omit: See `Trial.run`.
-        """
+    def decide(self) -> Decision:
+        """Return what to append, or raise the `DwcpError` that refuses the whole request."""
         decision = Decision(self.owned)
         changes, guards = self._request
         for partition, keyed in self._keyed.items():
@@ -104,7 +100,7 @@ class Decider:
             check_condition(guards, partition.entity(change.entity_id), change)
             decision.fenced.setdefault(partition, [RecordPlan([0])])
         new = {index: one for index, one in enumerate(changes) if index not in decision.repeated}
-        self._try_all(decision, new, may_omit=may_omit)
+        self._try_all(decision, new)
         if len(new) > 1:
             self._widen_tokens(decision.effective)
         return decision
@@ -121,9 +117,7 @@ class Decider:
             partition.receipts.require_room(partition.number)
             decision.fenced[partition] = records
 
-    def _try_all(
-        self, decision: Decision, changes: Mapping[int, Change], *, may_omit: bool
-    ) -> None:
+    def _try_all(self, decision: Decision, changes: Mapping[int, Change]) -> None:
         last_indexes = {change.entity_id: index for index, change in changes.items()}
         trials: dict[str, Trial] = {}
         for index, change in changes.items():
@@ -138,24 +132,21 @@ class Decider:
             trial = trials[entity_id]
             is_last = index == last_indexes[entity_id]
             try:
-                written = trial.run(
-                    change.written, change.content, is_last=is_last, may_omit=may_omit
-                )
+                written = trial.run(change.written, change.content, is_last=is_last)
             except ConflictError:
                 self._require_token(change, partition)
                 raise
-            decision.is_translated |= written is not change.written
-            if written is not None:
-                decision.effective[index] = self._with_seen(written, change, partition)
+            decision.is_rewritten |= written is not change.written
+            decision.effective[index] = self._with_seen(written, change, partition)
             if change.is_patch and trial.amendment_bytes:
                 decision.amendment_bytes[entity_id] = trial.amendment_bytes
-            if partition.amender.is_on and (change.is_patch or trial.amendment_bytes):
+            if change.is_patch or trial.amendment_bytes:
                 decision.awaited.add(partition)
 
     def _require_token(self, change: Change, partition: OwnedPartition) -> None:
-        """Under merge rules 2, no condition or refusal rests on less than the writer has seen."""
+        """No condition or refusal rests on less than the writer has seen."""
         origin = change.lacking_origin(self._view.region, partition.state.vector)
-        if origin and partition.amender.is_on:
+        if origin:
             raise unmet_token_error(self._view, origin, partition.number)
 
     def _widen_tokens(self, effective: dict[int, Written]) -> None:
@@ -205,7 +196,7 @@ def _check_without_owner(change: Change) -> None:
     """Raise `PartitionNotHeldError` unless a change can be written without knowing its entity."""
     no_owner = f"partition {change.partition} has no reachable owner: try again"
     if TTL in change.written:
-        raise PartitionNotHeldError(f"{TTL} depends on the merge rules, and {no_owner}")
+        raise PartitionNotHeldError(f"{TTL} needs a review, and {no_owner}")
     for path in change.indexed_paths:
         raise PartitionNotHeldError(f"path = {path!r:.200} may lead into an array, and {no_owner}")
     if change.seen is None and needs_seen(change.content.deltas):

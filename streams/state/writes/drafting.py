@@ -8,8 +8,8 @@ from connectors.producer import StateProducer
 from connectors.tracing import traceparent
 from schemas.errors import RecordTooLargeError
 from schemas.event_times import EVENT_TIME
+from schemas.written_changes import Written
 from streams.state.partitions.context import PartitionContext
-from streams.state.rules.translation import Written
 from streams.state.writes.appending import Drafted, Drafts, Part
 from streams.state.writes.deciding import Decision
 from streams.state.writes.item import Wait, Write
@@ -32,13 +32,14 @@ class Drafter:
             change = changes[index]
             content = change.content if written is change.written else None
             drafted = self._producer.draft(written, content)
-            drafts[index] = Drafted(drafted, self._newest_stamp(change))
+            drafts[index] = Drafted(drafted, 0 if self._needs_no_order(change) else None)
         return drafts
 
     def waits(self, write: Write, drafts: Drafts) -> list[Wait]:
         """Return what has to succeed before drafts are appended; usually nothing."""
         waits = []
-        if _needs_sizes(write, drafts) or not all(map(self._wins_now, drafts.values())):
+        is_timely = all(self._producer.is_timely(draft.change) for draft in drafts.values())
+        if _needs_sizes(write, drafts) or not is_timely:
             number = write.request.changes[0].partition
             waits.append(Wait(number, partial(self.check, write, drafts)))
         if (encryption := self._encryption) is not None and not write.is_dry_run:
@@ -50,14 +51,13 @@ class Drafter:
     async def check(self, write: Write, drafts: Drafts) -> None:
         """Check changes against the topic's limit and its clock."""
         traceparent.set(write.trace)  # its header counts
-        for change, after in drafts.values():
+        for change, _ in drafts.values():
             if _needs_sizes(write, drafts):
                 try:
                     await self._producer.check_size(change)
                 except RecordTooLargeError as error:
                     raise RecordTooLargeError(f"entity {change['entity_id']!r}: {error}") from error
             await self._producer.check_event_time(change)
-            await self._producer.wait_past(change, after or 0)
 
     def divide(self, write: Write, decision: Decision, drafts: Drafts) -> list[Part]:
         """Return a part for each partition with new changes; enter the rest into the result."""
@@ -79,26 +79,13 @@ class Drafter:
         return [*parts.values()]
 
     def _record(self, plan: RecordPlan, drafts: Drafts, trace: str) -> NewRecord:
-        """A change without effect gets a receipt too, so that its repeat has none."""
-        changes = [drafts[index].change for index in plan.indexes if index in drafts]
+        changes = [drafts[index].change for index in plan.indexes]
         record = self._producer.fenced_record(changes, trace)
         return NewRecord(record.key, record.value, (*record.headers, *plan.headers))
 
-    def _wins_now(self, draft: Drafted) -> bool:
-        if not self._producer.is_timely(draft.change):
-            return False
-        return not draft.after or self._producer.is_past(draft.change, draft.after)
-
-    def _newest_stamp(self, change: Change) -> int | None:
-        if EVENT_TIME in change.written:  # it is meant to lose to a later event
-            return 0
-        state = self._view.store.partitions.get(change.partition)
-        if state is None:
-            return None
-        if state.merge_rules(self._view.region) > 1:  # an amendment overrides any stamp
-            return 0
-        entity = state.read(change.entity_id)
-        return 0 if entity is None or entity.newest is None else entity.newest.stamp
+    def _needs_no_order(self, change: Change) -> bool:
+        """An event is meant to lose to a later one, and an amendment overrides any stamp."""
+        return EVENT_TIME in change.written or change.partition in self._view.store.partitions
 
 
 def _needs_sizes(write: Write, drafts: Drafts) -> bool:

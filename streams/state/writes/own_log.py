@@ -9,7 +9,8 @@ from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from connectors.log import Outcome
+from connectors.log import NewRecord, Outcome
+from schemas.amendments import SWITCH
 from schemas.errors import DwcpError, LogError, NotYetError
 from streams.state.partitions.applier import CONSUMER_S
 from streams.state.partitions.context import PartitionContext
@@ -34,6 +35,16 @@ class OwnLog:
         # A later owner starts afresh.
         self._stored: WeakKeyDictionary[OwnedPartition, _Offsets] = WeakKeyDictionary()
         self._stuck_at: WeakKeyDictionary[OwnedPartition, int] = WeakKeyDictionary()
+        self._switched: set[int] = set()
+
+    async def switch(self, number: int) -> None:
+        """Make sure that a write without an owner follows merge rules 2; raises `LogError`.
+
+        Only an owner knows whether its log has a switch. A second one changes nothing.
+        """
+        if number not in self._switched:
+            await self._log.append(STATE, number, [NewRecord(None, SWITCH)])
+            self._switched.add(number)
 
     def note_stored(self, partition: OwnedPartition, claims: Claims, offset: int) -> None:
         """Note that Kafka has acknowledged a write's changes of a partition."""
@@ -59,19 +70,7 @@ class OwnLog:
         return last_offsets
 
     async def catch_up(self, partition: OwnedPartition) -> None:
-        """Apply all that Kafka has acknowledged, or raise `NotYetError`.
-
-        Under merge rules 1 a write goes on behind an open transaction, with what can be read.
-        """
-        if not partition.amender.is_on:
-            with contextlib.suppress(DwcpError):
-                async with self._briefly(partition):
-                    end = await self._log_ends.after(partition.number, time.monotonic())
-                    if not partition.has_reached(end):
-                        await partition.catch_up(end)
-                    if partition.is_converting:
-                        await partition.catch_up()
-            return
+        """Apply all that Kafka has acknowledged, or raise `NotYetError`."""
         async with self._briefly(partition):
             if not await self._reaches_high_watermark(partition) or partition.is_converting:
                 await partition.settle(with_amendments=False)

@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 
 from connectors.producer import StateProducer
-from schemas.errors import ConflictError, NotYetError
 from streams.state.partitions.manager import PartitionManager
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.writes.appending import Appender, Part
@@ -60,14 +59,12 @@ class WritePath:
     def _prepare(self, write: Write) -> Steps[list[Part]]:
         changes, guards = write.request
         patches = [change for change in changes if change.is_patch]
-        may_omit = True
         if patches and not guards.is_conditional:  # which catches up within its turn
             patched = owned_of(self._partitions, patches)
             yield _in_each(patched.values(), self._log.catch_up)
-            may_omit = yield from self._may_omit(patches, patched)
         if guards.key:  # a repeat must not overlap its original
             yield write.take(self._turns.join({guards.key: Mode.EXCLUSIVE}))
-        decision = yield from self._decide_in_turn(write, patches, may_omit=may_omit)
+        decision = yield from self._decide_in_turn(write, patches)
         drafts = self._drafter.draft(changes, decision.effective)
         if decision.amendment_bytes:
             growth = self._growth.add(decision, [draft.change for draft in drafts.values()])
@@ -76,11 +73,14 @@ class WritePath:
         if decision.repeated:  # the answer's token has to cover the original's amendments
             repeating = [decision.owned[changes[index].partition] for index in decision.repeated]
             yield _in_each(repeating, self._log.settle_amended)
-        return [] if write.is_dry_run else self._drafter.divide(write, decision, drafts)
+        if write.is_dry_run:
+            return []
+        if decision.ownerless:
+            numbers = {changes[index].partition for index in decision.ownerless}
+            yield [Wait(number, self._log.switch, (number,)) for number in sorted(numbers)]
+        return self._drafter.divide(write, decision, drafts)
 
-    def _decide_in_turn(
-        self, write: Write, patches: list[Change], *, may_omit: bool
-    ) -> Steps[Decision]:
+    def _decide_in_turn(self, write: Write, patches: list[Change]) -> Steps[Decision]:
         """Share the turn, unless the decision turns out to depend on the entity's exact value."""
         changes, guards = write.request
         is_alone = waits_in_turn = guards.is_conditional
@@ -95,66 +95,23 @@ class WritePath:
             if hidden:
                 wait = self._log.require_applied if waits_in_turn else self._log.is_applied_soon
                 yield _up_to(hidden, wait)
-                hidden = _indispensable(hidden, is_alone=is_alone)
+                hidden = _unapplied(hidden)
             if hidden:  # behind an open transaction: let the others go on meanwhile, but only once
                 write.leave_turn()
                 yield _up_to(hidden, self._log.require_applied)
                 waits_in_turn = True
             elif is_alone:
-                return decider.decide(may_omit=may_omit)
-            elif decision := self._decide_beside_others(decider, patches, may_omit=may_omit):
-                return decision
+                return decider.decide()
             else:
+                decision = decider.decide()
+                if not (decision.is_rewritten or self._growth.may_overflow(decision)):
+                    return decision
                 write.leave_turn()
                 is_alone = True
 
-    def _decide_beside_others(
-        self, decider: Decider, patches: list[Change], *, may_omit: bool
-    ) -> Decision | None:
-        """Return None if the decision may depend on the other writes that are under way."""
-        try:
-            decision = decider.decide(may_omit=may_omit)
-        except ConflictError:
-            # Only under merge rules 2 has catching up applied all that the writer may have seen.
-            unapplied = self._log.unapplied(decider.owned, patches, is_alone=True)
-            if all(partition.amender.is_on for partition in unapplied):
-                raise
-            return None
-        return None if decision.is_translated or self._growth.may_overflow(decision) else decision
 
-    def _may_omit(self, patches: list[Change], owned: Mapping[int, OwnedPartition]) -> Steps[bool]:
-        """Tell whether no open transaction hides an unknown entity that a change takes from."""
-        doubtful = [patch for patch in patches if _takes_from_unknown(patch, owned)]
-        if not doubtful:
-            return True
-        hidden = self._log.unapplied(owned, doubtful, is_alone=True)
-        yield _up_to(hidden, self._log.is_applied_soon)
-        if _indispensable(hidden, is_alone=True):
-            return False
-        try:
-            yield _in_each([owned[patch.partition] for patch in doubtful], self._log.settle)
-        except NotYetError:
-            return False
-        return True
-
-
-def _takes_from_unknown(patch: Change, owned: Mapping[int, OwnedPartition]) -> bool:
-    partition = owned.get(patch.partition)
-    if partition is None or partition.amender.is_on or not patch.only_takes_away:
-        return False
-    entity = partition.entity(patch.entity_id)
-    return entity.version is None and not entity.exists
-
-
-def _indispensable(
-    offsets: Mapping[OwnedPartition, int], *, is_alone: bool
-) -> dict[OwnedPartition, int]:
-    """Return those that are still unapplied. Under merge rules 1, a shared turn does without."""
-    return {
-        partition: offset
-        for partition, offset in offsets.items()
-        if (is_alone or partition.amender.is_on) and not partition.has_applied(offset)
-    }
+def _unapplied(offsets: Mapping[OwnedPartition, int]) -> dict[OwnedPartition, int]:
+    return {owned: offset for owned, offset in offsets.items() if not owned.has_applied(offset)}
 
 
 def _in_each(

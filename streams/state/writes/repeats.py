@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from connectors.log import Headers
 from schemas.errors import IdempotencyKeyReusedError
-from streams.state.rules.translation import Written
+from schemas.written_changes import Written
 from streams.state.snapshots.change_ids import ChangeId, ChangeIds, RequestId, key_hash
 from streams.state.snapshots.receipts import Receipt, Receipts, headers_of
 from streams.state.writes.requests import Change

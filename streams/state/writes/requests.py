@@ -7,8 +7,7 @@ from schemas.errors import DwcpError
 from schemas.ids import Dot
 from schemas.patching import has_index
 from schemas.tokens import Positions
-from schemas.written_changes import Content
-from streams.state.rules.translation import Written
+from schemas.written_changes import Content, Written
 
 
 class Change(NamedTuple):
@@ -50,12 +49,6 @@ class Change(NamedTuple):
     def indexed_paths(self) -> list[str]:
         """The paths that may lead into an array."""
         return [delta["path"] for delta in self.content.deltas if has_index(delta["path"])]
-
-    @property
-    def only_takes_away(self) -> bool:
-        """Whether it has removals or discards, and writes no other field."""
-        operations = {delta["operation"] for delta in self.content.deltas}
-        return bool(operations) and operations <= {"remove", "discard"}
 
     @property
     def overwrites(self) -> bool:

@@ -10,7 +10,6 @@ from streams.state.partitions.view import StateView
 from streams.state.writes.own_log import WAIT_S
 from streams.state.writes.requests import Change
 
-_RULES_1_WAIT_S: Final = 2.0
 _SILENCES_MAX: Final = 10_000  # a token can name any region
 
 
@@ -44,7 +43,7 @@ class TokenWaits:
         began_s = loop.time()
         vectors = {number: dict(self._vector(number)) for number in self._view.store.partitions}
         for change in unmet.values():
-            left_s = max(0, began_s + self._wait_s(change) - loop.time())
+            left_s = max(0, began_s + WAIT_S - loop.time())
             is_over = await self._view.progress.until(partial(self._is_wait_over, change), left_s)
             if origin := self._lacking(change):
                 self._refuse_overwrite(change, origin)
@@ -58,11 +57,6 @@ class TokenWaits:
 
     def _lacking(self, change: Change) -> str | None:
         return change.lacking_origin(self._view.region, self._vector(change.partition))
-
-    def _wait_s(self, change: Change) -> float:
-        state = self._view.store.partitions.get(change.partition)
-        is_reviewed = state is not None and state.merge_rules(self._view.region) > 1
-        return WAIT_S if change.overwrites or is_reviewed else _RULES_1_WAIT_S
 
     def _is_wait_over(self, change: Change) -> bool:
         state = self._view.store.partitions.get(change.partition)

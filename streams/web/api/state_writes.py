@@ -61,7 +61,7 @@ class Change(_AnyChange, total=False):
     discard: dict[str, Any]
     concurrent: dict[str, Any]
     ttl_s: Annotated[float, Field(gt=0)] | None
-    """A lifetime, which every later write renews; null removes it. Needs merge rules 2"""
+    """A lifetime, which every later write renews; null removes it"""
 
 
 class Deletion(_AnyChange):

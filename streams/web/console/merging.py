@@ -35,7 +35,6 @@ def join_nodes(views: Sequence[Json]) -> Json:
         "nodes": [view["node"] for view in views],
         "entities": sum(view["entities"] for view in views),
         "has_state": _has_state(views),
-        "merge_rules": _lowest_rules(views),
         "deadletters": sum(view["deadletters"] for view in views),
         "contradictions": sum(view["contradictions"] for view in views),
         "equal_ms": None if None in equal else min(equal),
@@ -82,7 +81,6 @@ def join_regions(views: Sequence[Json]) -> Json:
         "links": sorted(links.values(), key=_badness),
         "routes": routes,
         "mirrors": summary(views),
-        "merge_rules": own.get("merge_rules"),
         "has_state": _has_state(views),
         "deadletters": sum(view["deadletters"] for view in views),
         "contradictions": sum(view["contradictions"] for view in views),
@@ -90,12 +88,6 @@ def join_regions(views: Sequence[Json]) -> Json:
         "lacking": own["lacking"],
         "events": newest(event for view in views for event in view["events"])[:EVENTS_SHOWN],
     }
-
-
-def _lowest_rules(views: Sequence[Json]) -> Json | None:
-    """Return `merge_rules` of the node that is furthest behind; earlier releases do not say."""
-    known = [rules for view in views if (rules := view.get("merge_rules")) and rules["in_force"]]
-    return min(known, key=lambda rules: (rules["in_force"], -rules["setting"]), default=None)
 
 
 def _has_state(views: Sequence[Json]) -> bool:

@@ -125,7 +125,6 @@ class Recorder:
             "entities": self._last["entities"],
             "has_state": bool(self._last["partitions"]),
             "retention_s": self._retention_s,
-            "merge_rules": self._last.get("merge_rules"),
             "deadletters": sum(self._last["deadletters"].values()),
             "contradictions": sum(self._last["contradictions"].values()),
             "equal_ms": self._equal_ms,

@@ -66,7 +66,6 @@ class Dispatcher(Collector):
     Its attributes are set before the server starts.
 
     Attributes:
-        preludes: What an operation's requests await before their handler runs.
         counts: By the name of the operation.
     """
 
@@ -76,7 +75,6 @@ class Dispatcher(Collector):
         self.auditor: Auditor | None = None
         self.bounds = Bounds(WebLimits())
         self.forwarder = Forwarder(Neighbours())
-        self.preludes: dict[AnyOperation, Callable[[], Awaitable[None]]] = {}
         self.counts: defaultdict[str, OperationCounts] = defaultdict(OperationCounts)
         self._router = app.router
         self._refusals: dict[str, DwcpError] = {}  # by the start of a path
@@ -177,8 +175,6 @@ class Dispatcher(Collector):
                 return await self._answer_unserved(call, handler)
             route.demands.check(call)
             await self._check_residency(call)
-            if operation in self.preludes:
-                await self.preludes[operation]()
             if auditor is not None and not call.is_dry_run:
                 return await auditor.record(call, handler)
             return await self._answer_checked(call, handler)

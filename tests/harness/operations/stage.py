@@ -46,10 +46,6 @@ _QUIET_LINK = {
     "heartbeat_ms": 5_000,
     "silence_ms": 60_000,
 }
-_STATE_BY_AREA = {
-    "state": {"merge_rules": 2, "merged_topic": True},
-    "console": {"merge_rules": 1},  # later ones make no dead letter of a clock that is ahead
-}
 
 
 class Answer:
@@ -243,7 +239,7 @@ async def full_stage(area):
             region.configure(**encrypted(world.folder, "patients") | modules)
             region.configure(
                 web=_token_files(world) | {"regions": urls, "demo": demo.url},
-                state={"partition_count": 2} | _STATE_BY_AREA.get(area, {}),
+                state={"partition_count": 2},
                 group={"heartbeat_s": 2},
                 link=_QUIET_LINK,
                 move={"folder": world.folder / region.name},

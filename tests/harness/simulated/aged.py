@@ -16,11 +16,10 @@ from tests.harness.simulated.topology import Federation
 class Aged(Federation):
     """Its region `n` is the new one."""
 
-    def __init__(self, edges, rules, merge_rules=1, partition_count=1):
+    def __init__(self, edges, rules, partition_count=1):
         super().__init__(edges, partition_count)
         self.model = ResidencyModel(dict(rules))
         for region in self:
-            region.configure(state={"merge_rules": merge_rules})
             region.configure(residency={"key_spaces": rules.get(region.name, {})})
 
     @property

@@ -12,15 +12,14 @@ ANN = "patients/17"
 OLD = {"name": "Ann Old"}
 NEW = {"name": "Ann New"}
 LONG = pytest.mark.long("the other parameters, and simulation/test_erasure_model.py")
-both_rules = pytest.mark.parametrize("rules", [1, pytest.param(2, marks=LONG)])
 
 
 @contextlib.asynccontextmanager
-async def regions(names, rules=1, *, edges=None, node_count=1, own=(), **sections):
+async def regions(names, *, edges=None, node_count=1, own=(), **sections):
     options = {"edges": edges, "node_count": node_count, "rare": Timers.BESIDE_STATE}
     async with web_world(list(names), **options) as world:
         for region in world:
-            region.configure(state={"merge_rules": rules, "partition_count": 2})
+            region.configure(state={"partition_count": 2})
             region.configure(**sections)
             region.configure(**dict(own).get(region.name, {}))
         await world.start()

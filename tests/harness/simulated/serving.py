@@ -1,4 +1,4 @@
-"""A `Federation` under merge rules 2 whose nodes also publish `dwcp.merged`.
+"""A `Federation` under a load of writers and readers.
 
 Kafka takes its time here, so that readers and kills fall between a change and its amendment.
 """
@@ -32,7 +32,7 @@ class ServingFederation(Federation):
             region.cluster.create(topics.merged_spec(topics.TopicSettings(partition_count)))
             region.kafka.delay_s = self._kafka_delay_s
             region.configure(
-                state={"merge_rules": 2, "merged_topic": True, "indexes": INDEXES},
+                state={"indexes": INDEXES},
                 link={"flush_ms": self.dice.choice((0, 25))},
             )
 
@@ -44,16 +44,6 @@ class ServingFederation(Federation):
         record = NewRecord(entity.encode(), value)
         (offset,) = await MemoryLog(self[region].cluster).append(topics.STATE, partition, [record])
         return partition, offset
-
-    async def start_switched(self, *names):
-        """Start regions, and wait until they write under merge rules 2."""
-
-        def is_switched(name):
-            owned = [one for node in self[name].nodes for one in node.manager.active.values()]
-            return [one.state.merge_rules(name) for one in owned] == [2] * self.partition_count
-
-        await self.start(*names)
-        await self.until(lambda: all(map(is_switched, names)), SETTLE_S, "switch")
 
     @contextlib.contextmanager
     def open_transaction(self, name):
@@ -72,7 +62,7 @@ class ServingFederation(Federation):
     async def judged(self, names, **options):
         """Yield a load on these regions; afterwards it has to settle with no wrong document."""
         if stopped := [name for name in names if not self[name].nodes]:
-            await self.start_switched(*stopped)
+            await self.start(*stopped)
         async with SequentialWrites(self, names, self.dice.random(), PACE_S, **options) as load:
             for name in self.regions:
                 load._spawn(self._consume(name, load))

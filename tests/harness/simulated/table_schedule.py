@@ -457,8 +457,7 @@ async def run_schedule(seed, *, is_brief=False):
     """A brief one has two regions and one storm."""
     dice = Random(seed)
     names = ("east", "west", "north")[: 2 if is_brief else 2 + seed % 2]
-    settings = {"state": {"merge_rules": 1 + seed // 2 % 2}}
-    async with sites(*names, node_count=2, settings=settings, seed=seed) as each:
+    async with sites(*names, node_count=2, seed=seed) as each:
         schedule = Schedule(each, dice)
         try:
             await schedule.run(is_brief=is_brief)

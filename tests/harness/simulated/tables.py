@@ -94,7 +94,7 @@ class Site:
 @contextlib.asynccontextmanager
 async def sites(*names, node_count=1, settings=None, seed=0):
     """Yield a `Site` for each name. They are linked, and not started yet."""
-    settings = merged(LEAN, {"state": {"partition_count": 2, "merge_rules": 2}}, settings or {})
+    settings = merged(LEAN, {"state": {"partition_count": 2}}, settings or {})
     world = World(
         names, node_count=node_count, settings=settings, seed=seed, rare=Timers.BESIDE_STATE
     )

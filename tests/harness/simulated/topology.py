@@ -27,6 +27,7 @@ from streams.state.gossip.status import origins_json
 from streams.state.records.replication import read_origin
 from tests.harness import virtual_time
 from tests.harness.events import event, put
+from tests.harness.own_topics import create_own_topics
 from tests.harness.simulated.nodes.node import Node
 from tests.harness.simulated.nodes.world import LEAN, LINK_PORT, Region, Timers, World, merged
 from tests.harness.virtual_time import OWNER
@@ -57,10 +58,6 @@ class StateNode(Node):
     def remote(self):
         return self.module("links")._remote
 
-    @property
-    def switch(self):
-        return self.module("links")._switch
-
     def status(self):
         return self.product.status()
 
@@ -81,8 +78,7 @@ class StateRegion(Region):
     def __init__(self, world, *arguments):
         super().__init__(world, *arguments)
         self.reads_kafka_of = ()
-        for spec in topics.topic_specs(topics.TopicSettings(world.partition_count)):
-            self.cluster.create(spec)
+        create_own_topics(self.cluster, world.partition_count)
 
     def share(self, *shares):
         """Give it a node for each share of the partitions."""

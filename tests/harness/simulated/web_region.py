@@ -7,8 +7,8 @@ from tests.harness.web_node import one_region
 class WebRegion:
     """Enter it for a `StateRegion` whose first node has the even partitions."""
 
-    def __init__(self, merge_rules=2, cluster=None, *, indexes=(), **sections):
-        state = {"merge_rules": merge_rules, "merged_topic": True, "indexes": indexes}
+    def __init__(self, cluster=None, *, indexes=(), **sections):
+        state = {"indexes": indexes}
         self._running = one_region(
             cluster=cluster,
             shares=[(0, 2), (1, 3)],

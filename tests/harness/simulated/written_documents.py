@@ -68,7 +68,7 @@ async def kafka_fallback(seed):
         federation["a"].reads_kafka_of = ("b",)
         federation["b"].reads_kafka_of = ("a",)
         federation.cut("a", "b")
-        await federation.start_switched(*"abc")
+        await federation.start(*"abc")
         await federation.sleep(4)
         async with federation.judged("abc") as load:
             load.writing_regions = "ab"  # nothing brings the log of `c` to `a`
@@ -141,7 +141,7 @@ async def state_transfer(seed):
             await federation.sleep(0.5)
             load.writing_regions = "b"
             load.start_writing([load.add_writer("b")])
-            await federation.start_switched("c")
+            await federation.start("c")
             load.add_region("c")
             await federation.sleep(2)
             await _restart(federation, "c")

@@ -61,8 +61,6 @@ class StateReceiver(Channel):
         self._membership.callers.append(port.peer)
         self._exchange.router.sources.append(self._subscriber)
         self._membership.tunnels.tables.append(self._tunnels)
-        if port.partitions:
-            self._exchange.state_peers.add(port.peer)
         if port.session.keeps_cache:
             self._borrow_cache()
         self._exchange.wake()

@@ -13,7 +13,6 @@ import {
   Pages,
   plural,
   post,
-  prose,
   span,
   useLive,
   usePages,
@@ -152,13 +151,6 @@ function Matches({ query }) {
     <${Pages} list=${{ tokens, turn, data: { next } }} />`;
 }
 
-/** The merge rules in force here, and who is waited for. */
-function Rules({ rules }) {
-  if (!rules?.in_force) return null;
-  const lines = [`Merge rules ${rules.in_force} are in force.`, ...rules.troubles, ...rules.notes];
-  return lines.map((line) => html`<p class="note" key=${line}>${prose(line)}</p>`);
-}
-
 function Search({ overview }) {
   const [search, setSearch] = useState("");
   const [query, setQuery] = useState("");
@@ -170,7 +162,6 @@ function Search({ overview }) {
         <p class="verdict">
           ${plural(region?.entities ?? 0, "entity", "entities")} in ${overview.region}. ${lagText(overview)}
         </p>
-        <${Rules} rules=${overview.merge_rules} />
       </div>
       <input type="search" aria-label="Find an entity" placeholder="Search by id"
         disabled=${Boolean(query)} value=${search} onInput=${(event) => setSearch(event.target.value)} />

@@ -168,7 +168,7 @@ def _new_world(seed, dice):
     edges |= {tuple(sorted(dice.sample(founders, 2))) for _ in range(dice.randint(0, 1))}
     state = {"partition_count": PARTITION_COUNT, "merged_topic": True, "snapshot_interval_s": 5}
     settings = {
-        "state": state | {"merge_rules": dice.choice((1, 2))},
+        "state": state,
         "gossip": {"enabled": True},
         "forecast": OFF,
         "placement": OFF,

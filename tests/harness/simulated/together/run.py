@@ -186,7 +186,7 @@ def _written_by(call, broker):
 def _new_world(seed):
     dice = Random(seed)
     has_extras = seed % 4 == 0  # no load uses them, so they only have to survive the faults
-    state = {"partition_count": 2, "merge_rules": 2, "merged_topic": True, "indexes": INDEXES}
+    state = {"partition_count": 2, "indexes": INDEXES}
     settings = {
         "state": state | {"snapshot_interval_s": dice.choice((3, 30))},
         "gossip": {"enabled": dice.random() < 0.5},
