@@ -2,7 +2,6 @@
 
 from schemas.errors import OutdatedSiblingError
 from streams.ownership.assignment import UNEVEN_BUCKETS
-from tests.harness.simulated.switches import launch
 from tests.harness.simulated.topology import federate, simulated
 
 NEW_IN_0_6 = {"kept-deltas", "move-lookups", "siblings", "state-parcels"}
@@ -86,20 +85,3 @@ async def test_it_stays_if_that_member_is_only_waiting_to_expire():
 
     assert node.is_ready
     assert node.mirror.slots
-
-
-@simulated
-async def test_merge_rules_do_not_switch_because_an_outdated_member_has_joined():
-    world = await federate(["ab"])
-    region = world["a"]
-    launch(region, 1)
-    launch(world["b"], 2)
-    await world.sleep(10)
-    willing = launch(region, 2)
-    await region.settled()
-
-    region.launch(group={"session_timeout_s": 60}).lacking = {UNEVEN_BUCKETS}
-    await world.until(lambda: "node.outdated_sibling" in str(world.events), 10, "the warning")
-    await world.sleep(8)
-
-    assert willing.switch.to_json()["in_force"] == 1

@@ -1,218 +1,205 @@
-"""Regions switch to merge rules 2 when all their state nodes ask for it, and not before."""
+"""Every new change follows merge rules 2, and what was logged before a switch keeps its meaning."""
 
 import asyncio
+import contextlib
 
 import pytest
 
 from connectors.log import NewRecord
 from connectors.memory import MemoryLog
+from schemas.amendments import SWITCH
 from schemas.errors import ConfigError
-from schemas.field_writes import set_field
 from schemas.registry import decode_event
 from streams import topics
-from streams.federation.directory import RegionEntry
-from streams.federation.standings import Standing
-from streams.ownership.assignment import MIRROR
+from streams.ownership.assignment import MERGE_RULES_2
 from streams.state.admin.offset_reset import accept
 from streams.state.admin.operators import skip_record
-from streams.state.gossip.agreement import agreed_rules, awaited_nodes, awaited_regions
-from streams.state.gossip.rules_switch import FIRST_SESSION_S
-from tests.harness.events import event, patch, put
-from tests.harness.simulated.switches import OLD, assigned, launch, member, start, waits
-from tests.harness.simulated.topology import federate, simulated
+from tests.harness.events import event
+from tests.harness.reviewed_regions import avro_change
+from tests.harness.simulated.nodes.world import LEAN, World
+from tests.harness.simulated.topology import enter, federate, simulated
+
+PUT = {"document": {"left": 100, "disks": [{"gb": 10}, {"gb": 20}]}}
+EDIT = {"add": {"/left": -1}, "patch": {"/disks/0/gb": 50}}
+UNDER_RULES_1 = {"left": -1, "disks": {"0": {"gb": 50}}}
+UNDER_RULES_2 = {"left": 99, "disks": [{"gb": 50}, {"gb": 20}]}
 
 
-async def write_array(log):
-    """Write what needs an amendment in region a."""
-    changes = (put("e", '{"disks": [1]}'), patch("e", set_field("/disks/0", 2)))
-    values = [event(change | {"origin_region": "a"}) for change in changes]
-    await log.append(topics.STATE, 0, [NewRecord(b"e", value) for value in values])
+async def new_regions(*names):
+    return await enter(World(names, settings=LEAN | {"state": {"partition_count": 1}}))
 
 
-def in_force(switches):
-    return {name: switch.to_json()["in_force"] for name, switch in switches.items()}
+async def upgraded_regions(*names):
+    """Return regions that no node runs, whose logs have no switch, and an entity `old` in each."""
+    world = await new_regions(*names)
+    for region in world:
+        for spec in topics.topic_specs(topics.TopicSettings(1)):
+            region.cluster.create(spec)
+        produce(region, f"old/{region}", PUT, EDIT)
+    return world
 
 
-def test_a_region_asks_for_the_lowest_rules_of_its_state_nodes():
-    new = member("new", 2)
-    assert agreed_rules(assigned(new, member("mirror", 1, {MIRROR}))) == 2
-    assert agreed_rules(assigned(member("mirror", 1, {MIRROR}))) == 1
-    mixed = assigned(new, member("unset", 1))
-    assert agreed_rules(mixed) == 1
-    assert list(map(str, awaited_nodes("a", mixed))) == [
-        "node unset has `state.merge_rules: 1`: set it to 2",
-    ]
-    assert "consumer group" in str(*awaited_nodes("a", None))
+def produce(region, entity, *changes):
+    for change in changes:
+        value = event(avro_change(region.name, {"entity": entity, **change}))
+        region.cluster.append(topics.STATE, 0, NewRecord(entity.encode(), value))
 
 
-@pytest.mark.parametrize("standing", Standing)
-@pytest.mark.parametrize("entries", [{}, {"b": RegionEntry()}, {"b": RegionEntry(merge_rules=1)}])
-def test_only_an_evicted_region_is_not_waited_for(standing, entries):
-    awaited = [one.region for one in awaited_regions({"b": standing}, entries, set(), set())]
-    assert awaited == ([] if standing is Standing.EVICTED else ["b"])
+def logged(region):
+    return region.cluster.read(topics.STATE, 0, *region.cluster.offsets(topics.STATE)[0]).records
 
 
-@pytest.mark.long
-@simulated
-async def test_all_wait_for_a_distant_region_and_then_switch():
-    federation = await federate(["ab", "bc"])
-    switches = await start(federation, a=2, b=2)
-    await federation.sleep(2 * FIRST_SESSION_S)
-    assert "region c has not announced its rules" in waits(switches["a"])
-    switches |= await start(federation, c=1)
-    await federation.sleep(20)
-    assert in_force(switches) == {"a": 1, "b": 1, "c": 1}
-    assert "region c has a node that has `state.merge_rules: 1`" in waits(switches["a"])
-    assert not waits(switches["c"])
-
-    switches |= await start(federation, c=2)
-    await federation.write_everywhere()
-    await federation.sleep(20)
-    await federation.converge()
-    assert in_force(switches) == {"a": 2, "b": 2, "c": 2}
-    assert switches["a"].to_json() == {
-        "setting": 2,
-        "in_force": 2,
-        "unswitched": [],
-        "origins": {"b": 2, "c": 2},
-        "waiting_for": [],
-        "notes": [],
-        "troubles": [],
-    }
+async def document(region, entity):
+    await asyncio.sleep(2)
+    return (await region.node.read(f"/state/{entity}"))["document"]
 
 
-@simulated
-async def test_a_region_without_peers_switches_and_does_not_switch_back():
-    federation = await federate(["ab"])
-    federation["a"].peers = []
-    switches = await start(federation, a=2)
-    await federation.sleep(1)
-    assert in_force(switches) == {"a": 2}
-    switches = await start(federation, a=1)
-    await federation.sleep(1)
-    assert in_force(switches) == {"a": 2}
-    assert "does not switch back" in switches["a"].to_json()["notes"][0]
-
-
-@pytest.mark.long
-@simulated
-async def test_an_entry_from_before_a_rollback_does_not_count():
-    federation = await federate(["ab"])
-    await start(federation, a=1, b=2)
-    await federation.sleep(5)
-    federation.kill("b")
-    switches = await start(federation, a=2)
-    await federation.sleep(2)
-    await start(federation, b=OLD)
-    await federation.sleep(2 * FIRST_SESSION_S)
-    assert federation["a"].node.membership.directory.entries["b"].merge_rules == 2
-    assert in_force(switches) == {"a": 1}
-    assert "region b has a node that runs an earlier release" in waits(switches["a"])
-
-
-@pytest.mark.long
-@simulated
-async def test_the_entry_is_kept_by_a_restart_and_withdrawn_for_an_unwilling_node():
-    federation = await federate(["ab"])
-    await start(federation, a=1, b=2)
-    await federation.sleep(5)
-    federation.kill("b")
-    node = launch(federation["b"], 2)
-    may_join = asyncio.Event()
+@contextlib.asynccontextmanager
+async def before_it_joins(region):
+    """Start a node, which gets its partitions only after the block."""
+    is_joining, may_join = asyncio.Event(), asyncio.Event()
 
     async def delay_joining(call):
         if call.name == "group.join":
+            is_joining.set()
             await may_join.wait()
 
+    node = region.launch()
     node.on_call = delay_joining
-    await federation.sleep(10)
-    entries, exchange = federation["a"].node.membership.directory.entries, node.exchange
-    assert entries["b"].merge_rules == 2
+    await is_joining.wait()
+    yield node
     may_join.set()
-    unwilling = launch(federation["b"], 1)
-    await federation["b"].settled()
-    await federation.sleep(2)
-    assert entries["b"].merge_rules == 1
-    await unwilling.stop()
-    await federation["b"].settled()
-    await federation.sleep(2)
-    exchange.membership.directory.announce(
-        "b", RegionEntry(neighbours=("a",)), 0
-    )  # as an old node writes it
-    await federation.sleep(2)
-    assert exchange.membership.directory.entries["b"].merge_rules == 2
+    await region.settled()
 
 
-async def switched_pair_and(setting):
-    """Let c join a and b after they have switched."""
-    federation = await federate(["ab", "bc"])
-    peers, federation["b"].peers = federation["b"].peers, ["a"]
-    switches = await start(federation, a=2, b=2)
-    await federation.sleep(5)
-    assert in_force(switches) == {"a": 2, "b": 2}
-    await federation.write_everywhere()
-    federation["b"].peers = peers
-    return federation, switches | await start(federation, b=2, c=setting)
-
-
-@pytest.mark.long
+@pytest.mark.parametrize("is_killed", [False, True])
 @simulated
-async def test_a_region_that_joins_with_rules_1_converges_and_is_named():
-    federation, switches = await switched_pair_and(1)
-    await federation.converge(within_s=30)
-    status = switches["a"].to_json()
-    assert (status["in_force"], status["origins"], status["troubles"]) == (2, {"b": 2, "c": 1}, [])
-    assert status["notes"] == ["region c has a node that has `state.merge_rules: 1`: set it to 2"]
-    assert in_force(switches)["c"] == 1
+async def test_a_producer_need_not_wait_for_the_first_owner_of_a_new_log(is_killed):
+    (region,) = await new_regions("a")
+
+    async with before_it_joins(region):
+        produce(region, "vm", PUT, EDIT)
+        if is_killed:
+            region.kill()
+            region.launch()
+
+    assert await document(region, "vm") == UNDER_RULES_2
 
 
 @simulated
-async def test_neither_the_switch_nor_an_amendment_can_be_skipped():
-    federation = await federate(["ab"], partition_count=1)
-    await start(federation, a=2, b=2)
-    await federation.sleep(5)
-    log = MemoryLog(federation["a"].cluster)
-    await write_array(log)
-    await federation.sleep(2)
-    records = federation["a"].records(topics.STATE)
-    offsets = {decode_event(record.value)[0]: record.offset for record in records}
-    for name in ("RulesSwitch", "Amendment"):
-        with pytest.raises(ConfigError, match="upgrade the nodes"):
-            await skip_record(log, 0, offsets[name])
-    assert federation["a"].records(topics.STATE) == records
+async def test_an_old_log_switches_while_its_peer_is_down_and_keeps_its_meaning():
+    a, b = world = await upgraded_regions("a", "b")
+
+    await a.start()
+    produce(a, "new", PUT, EDIT)
+
+    assert await document(a, "new") == UNDER_RULES_2
+    await b.start()
+    for region in world:
+        assert await document(region, "old/a") == UNDER_RULES_1
+        assert await document(region, "old/b") == UNDER_RULES_1
+        assert await document(region, "new") == UNDER_RULES_2
+    rules = (await a.node.read("/status"))["merge_rules"]
+    assert (rules["in_force"], rules["origins"]) == (2, {"b": 2})
 
 
 @simulated
-async def test_a_partition_that_is_recovered_later_is_switched_too():
-    federation = await federate(["ab"])
-    federation["a"].peers = []
-    federation["a"].share([0])
-    switches = await start(federation, a=2)
-    await federation.sleep(2)
-    federation["a"].share([0, 1])
-    manager = federation["a"].node.manager
-    await manager.view.progress.until(lambda: 1 in manager.active, 5)
-    assert switches["a"].to_json()["unswitched"] == [1]
-    await federation.sleep(2)
-    assert in_force(switches) == {"a": 2}
+async def test_a_restart_appends_no_second_switch():
+    (region,) = await upgraded_regions("a")
+    await region.start()
+
+    region.kill()
+    await region.start()
+
+    assert [record.value for record in logged(region)].count(SWITCH) == 1
+
+
+@simulated
+async def test_a_write_that_has_no_owner_yet_follows_rules_2():
+    (region,) = await upgraded_regions("a")
+
+    async with before_it_joins(region) as node:
+        for change in (PUT, {"add": {"/left": -1}}):
+            status, answer = await node.post("/state", {"entity": "vm", **change})
+            assert status == 200, answer
+
+    assert (await document(region, "vm"))["left"] == 99
+    assert await document(region, "old/a") == UNDER_RULES_1
+
+
+@simulated
+async def test_an_open_transaction_delays_neither_the_start_nor_the_switch():
+    (region,) = await upgraded_regions("a")
+    cluster = region.cluster
+    offset = cluster.append(topics.STATE, 0, NewRecord(None, b""), is_aborted=True)
+    cluster.open_transactions[topics.STATE, 0] = offset
+
+    await region.start()
+    assert await document(region, "old/a") == UNDER_RULES_1
+    status, answer = await region.node.post("/state", {"entity": "vm", **PUT})
+    produce(region, "vm", EDIT)
+    cluster.open_transactions.clear()
+    cluster.appended.set()
+
+    assert status == 200, answer
+    assert await document(region, "vm") == UNDER_RULES_2
+
+
+@simulated
+async def test_changes_are_not_reviewed_again_when_the_snapshots_are_lost():
+    (region,) = await new_regions("a")
+    await region.start()
+    produce(region, "vm", PUT, EDIT)
+    await asyncio.sleep(2)
+    region.kill()
+    region.cluster.delete(topics.SNAPSHOTS)
+
+    await region.start()
+
+    assert await document(region, "vm") == UNDER_RULES_2
+    assert [decode_event(record.value)[0] for record in logged(region)].count("Amendment") == 1
 
 
 @simulated
 async def test_a_log_that_was_replaced_is_switched_again():
-    federation = await federate(["ab"], partition_count=1)
-    region = federation["a"]
-    region.peers, log = [], MemoryLog(region.cluster)
-    await start(federation, a=2)
-    await federation.sleep(20)
-    await region.node.snapshot()
-    federation.kill("a")
+    (region,) = await upgraded_regions("a")
+    await region.start()
+    await region.stop()
     region.cluster.delete(topics.STATE)
     specs = topics.topic_specs(topics.TopicSettings(1))
     region.cluster.create(next(spec for spec in specs if spec.name == topics.STATE))
-    await accept(log, "a", 0, {}, has_peers=False)
-    switches = await start(federation, a=2)
-    await federation.sleep(2)
-    assert in_force(switches) == {"a": 2}
-    await write_array(log)
-    await federation.sleep(2)
-    assert region.node.manager.view.store.get("e").materialise() == {"disks": [2]}
+    await accept(MemoryLog(region.cluster), "a", 0, {}, has_peers=False)
+
+    await region.start()
+    produce(region, "vm", PUT, EDIT)
+
+    assert await document(region, "vm") == UNDER_RULES_2
+
+
+@simulated
+async def test_neither_the_switch_nor_an_amendment_can_be_skipped():
+    (region,) = await new_regions("a")
+    await region.start()
+    produce(region, "vm", PUT, EDIT)
+    await asyncio.sleep(2)
+    await region.stop()
+    records = logged(region)
+    offsets = {decode_event(record.value)[0]: record.offset for record in records}
+
+    for name in ("RulesSwitch", "Amendment"):
+        with pytest.raises(ConfigError, match="upgrade the nodes"):
+            await skip_record(MemoryLog(region.cluster), 0, offsets[name])
+
+    assert logged(region) == records
+
+
+@simulated
+async def test_peers_hear_of_rules_2_also_beside_a_sibling_that_does_not_ask_for_them():
+    a, b = world = await federate(["ab"])
+    await world.start()
+    b.launch().lacking = {MERGE_RULES_2}
+
+    await world.sleep(10)
+
+    entry = a.node.membership.directory.entries["b"]
+    assert (entry.merge_rules, entry.notes_reviews) == (2, True)

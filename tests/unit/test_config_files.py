@@ -2,14 +2,12 @@
 
 import json
 from pathlib import Path
-from warnings import catch_warnings
 
 import pytest
 from click.testing import CliRunner
 
 from dwcp.cli import main
 from dwcp.config.region import config_problems, flat_settings, load_config
-from dwcp.testing import Regions
 
 
 @pytest.fixture(autouse=True)
@@ -128,22 +126,21 @@ def test_keys_without_effect_and_doubtful_patterns_are_warnings():
 
     assert [text.split()[0] for text in warnings] == [
         "group.exactly_once",
-        "state.merge_rules",
         "mirror:",
         "dwcp.max_retries",
     ]
 
 
-@pytest.mark.parametrize("state", [{}, {"merge_rules": 1}, {"merge_rules": 2}, {"enabled": False}])
-@pytest.mark.filterwarnings("error")
-def test_the_check_and_the_fixture_warn_of_absent_merge_rules(state):
-    texts = dwcp("config", "check", saved(f"state: {json.dumps(state)}"))["warnings"]
-    with catch_warnings(record=True) as caught:
-        Regions(".", config={"state": state}, backend="embedded")
+@pytest.mark.parametrize("state", [{}, {"merge_rules": 2}])
+def test_merge_rules_2_need_no_setting(state):
+    assert dwcp("config", "check", saved(f"state: {json.dumps(state)}"))["warnings"] == []
 
-    expected = [] if state else [True]
-    assert ["add `state: {merge_rules: 2}`" in text for text in texts] == expected
-    assert ['{"merge_rules": 2}' in str(one.message) for one in caught] == expected
+
+@pytest.mark.parametrize("merge_rules", [1, 3])
+def test_other_merge_rules_are_refused_with_the_upgrade_step(merge_rules):
+    (message,) = messages(f"state: {{merge_rules: {merge_rules}}}")
+
+    assert f"state.merge_rules = {merge_rules}: remove it" in message
 
 
 @pytest.mark.parametrize("chosen", ["", ", members_only: true", ", members_only: false"])
