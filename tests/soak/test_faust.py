@@ -14,7 +14,7 @@ from confluent_kafka import Producer
 
 from schemas.partitioning import partition_of
 from tests.harness.faults.signals import pause, resume
-from tests.harness.faust_workers import WITH_MERGED_TOPIC, Shop, documents, http, lag
+from tests.harness.faust_workers import Shop, documents, http, lag
 from tests.harness.polling import eventually
 from tests.harness.regions import running_regions
 from tests.harness.servers import call
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.timeout(3_600)
 
 @pytest.fixture
 def region(tmp_path):
-    with running_regions(tmp_path, ("east",), node_config=WITH_MERGED_TOPIC) as regions:
+    with running_regions(tmp_path, ("east",)) as regions:
         yield regions.regions["east"]
 
 

@@ -19,7 +19,6 @@ from tests.harness.upgrade.load import TopicLoad
 from tests.harness.upgrade.rules_switch import Writer, documents
 
 HOSTS = {f"host-{number}": {"free": 99, "disks": [50, 20]} for number in range(20)}
-RULES_2 = {"merge_rules": 2, "merged_topic": True}
 
 
 def start_brokers(stack, cluster):
@@ -65,7 +64,7 @@ async def use_everything(node, number):
 
 @pytest.mark.parametrize("release", [None, BEFORE_PREVIOUS])
 async def test_two_nodes_of_one_name_begin_before_their_peer(tmp_path, release):
-    cluster = Regions(tmp_path, node_count=2, node_class=Namesake, node_config={"state": RULES_2})
+    cluster = Regions(tmp_path, node_count=2, node_class=Namesake)
     east, west = cluster.regions.values()
     async with contextlib.AsyncExitStack() as stack:
         start_brokers(stack, cluster)

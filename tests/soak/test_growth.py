@@ -123,7 +123,6 @@ def blocks_of(section):
 def operator(tmp_path):
     add_master_key(tmp_path / "keys.json")
     config = {
-        "state": {"merge_rules": 2, "merged_topic": True},
         "residency": {"key_spaces": {"patients": ["eu"]}},
         "encryption": {"keys": str(tmp_path / "keys.json"), "key_spaces": ["secrets"]},
     }

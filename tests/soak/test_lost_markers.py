@@ -180,8 +180,7 @@ async def test_both_parts_of_a_fenced_writer_s_transaction_become_readable(site,
 
 @pytest.mark.parametrize("has_takeover", [False, True])
 def test_a_state_partition_goes_on_after_its_amendment_lost_its_marker(tmp_path, has_takeover):
-    config = {"state": {"merge_rules": 2}}
-    options = {"partition_count": 1, "make_broker": DamagedKafka, "node_config": config}
+    options = {"partition_count": 1, "make_broker": DamagedKafka}
     with running_regions(tmp_path, ("east",), **options) as regions:
         region = regions.regions["east"]
 
@@ -199,10 +198,6 @@ def test_a_state_partition_goes_on_after_its_amendment_lost_its_marker(tmp_path,
             values = StockKafka(region.broker.direct_bootstrap).values("dwcp.state")
             return any(value.startswith(event_header("Amendment")) for value in values)
 
-        def is_switched():
-            return json.loads(http(f"{region.url}/status"))["merge_rules"]["in_force"] == 2
-
-        eventually(is_switched, "merge rules 2")
         http(f"{region.url}/state", {"entity": "a", "document": {"disks": [1]}})
         until_shown([1])
         write(b'{"entity": "a", "patch": {"/disks/-": 2}}')

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.harness.faults.broker import DamagedKafka
-from tests.harness.faust_workers import WITH_MERGED_TOPIC, http
+from tests.harness.faust_workers import http
 from tests.harness.oracles.merged_table import TOPIC, MergedTable
 from tests.harness.polling import eventually
 from tests.harness.regions import running_regions
@@ -21,7 +21,7 @@ def until_committed(region, documents):
 
 @pytest.mark.parametrize("has_takeover", [False, True])
 def test_the_last_record_becomes_readable_without_another_write(tmp_path, has_takeover):
-    options = {"partition_count": 1, "make_broker": DamagedKafka, "node_config": WITH_MERGED_TOPIC}
+    options = {"partition_count": 1, "make_broker": DamagedKafka}
     with running_regions(tmp_path, ("east",), **options) as regions:
         region = regions.regions["east"]
         http(f"{region.url}/state", {"entity": "a", "add": {"/n": 1}})

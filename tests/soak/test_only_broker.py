@@ -163,7 +163,7 @@ def test_nothing_is_lost_or_duplicated(tmp_path, version):
         release=os.environ.get("FAULTS_RELEASE"),
         partition_count=PARTITIONS,
         make_broker=make_broker,
-        node_config={"state": {"merge_rules": 2, "replication_factor": 1}},
+        node_config={"state": {"replication_factor": 1}},
     ) as cluster:
         regions = RegionPair(cluster)
         source, target = regions.source.kafka, regions.target.kafka

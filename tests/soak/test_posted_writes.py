@@ -20,7 +20,7 @@ PARTITION_COUNT = 2
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    config = {"state": {"partition_count": PARTITION_COUNT, "merge_rules": 2}}
+    config = {"state": {"partition_count": PARTITION_COUNT}}
     with running_regions(tmp_path_factory.mktemp("regions"), node_config=config) as cluster:
         yield cluster
 

@@ -80,7 +80,7 @@ REMOTE_TLS = "web: {bind: 192.0.2.1, tls: {cert: a, key: b, ca: c}}"
 
 
 def report(text):
-    own = {"region": "eu", "state": {"merge_rules": 2}}
+    own = {"region": "eu"}
     return validate(RegionConfig, own | yaml.safe_load(text))
 
 

@@ -41,8 +41,6 @@ async def test_all_pages_open_and_a_cut_link_is_seen_to_heal(tmp_path: Path) -> 
                 for title, text in PAGES.items():
                     await browser.click(title)
                     await browser.until_text(text)
-                await browser.open("state")
-                await browser.until_text("Merge rules 1 are in force.")
                 await cut_and_heal(browser)
         assert browser.errors() == []
 

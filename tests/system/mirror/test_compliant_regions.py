@@ -133,7 +133,7 @@ class Federation(contextlib.AsyncExitStack):
                 "bootstrap": self.kafkas[name].secure_bootstrap,
                 "client": {"security_protocol": "SSL", **tls},
             },
-            "state": {"merge_rules": 2, "partition_count": 2},
+            "state": {"partition_count": 2},
             "forecast": {"enabled": False},
             "placement": {"enabled": False},
             "link": {"tls": tls, "members_only": True, "silence_ms": 20_000},

@@ -15,7 +15,6 @@ async def test_go_novacron_connects_new_peers():
         for region in world:
             (address,) = region.link_addresses
             region.configure(link={"plain": True, "listen": address}, mirror=ON)
-            region.configure(state={"merge_rules": 2, "merged_topic": True})
             variables[f"{region.name.upper()}_URL"] = region.urls[0]
             variables[f"{region.name.upper()}_LINK"] = address
         world["west"].configure(hde={"enabled": False})

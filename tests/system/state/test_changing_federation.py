@@ -34,7 +34,7 @@ PATIENT = "patients/ada-lovelace"
 COUNTERS = [PATIENT, *(f"counters/{number}" for number in range(12))]
 SETTINGS = {
     "link": {"members_only": True},
-    "state": {"merge_rules": 2, "snapshot_interval_s": 2},
+    "state": {"snapshot_interval_s": 2},
     "residency": {"key_spaces": {"patients": ["east", "west"]}},
     **{module: {"enabled": False} for module in ("forecast", "placement", "consensus")},
 }

@@ -20,7 +20,7 @@ from tests.harness.waiting import pause_s
 
 pytestmark = pytest.mark.long("test_service_calls.py and simulation/network/test_lifetimes.py")
 
-CONFIG = {"state": {"merge_rules": 2, "merged_topic": True, "indexes": ["/rack"]}}
+CONFIG = {"state": {"indexes": ["/rack"]}}
 RACK = {"where": ["/rack=7"]}
 
 

@@ -52,7 +52,7 @@ class Fleet(contextlib.ExitStack):
 
 @pytest.fixture
 def fleet(tmp_path):
-    state = {"partition_count": 2, "merge_rules": 2, "merged_topic": True}
+    state = {"partition_count": 2}
     names = ("east", "west", "south")
     cluster = Regions(tmp_path, names, node_count=2, node_config={"state": state})
     for name in names[1:]:

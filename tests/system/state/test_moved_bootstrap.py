@@ -26,7 +26,7 @@ from tests.harness.waiting import pause_s
 pytestmark = pytest.mark.timeout(900)
 
 MOVED_S = 6  # a node used to work in the other region's topics after 3 s
-NODES = {"state": {"merged_topic": True, "snapshot_interval_s": 3}}
+NODES = {"state": {"snapshot_interval_s": 3}}
 
 
 class Writers(contextlib.AbstractContextManager):

@@ -29,7 +29,6 @@ from tests.harness.waiting import pause_s, until
 PARTITIONS = 4
 KEYS = ROOT / "clients" / "go" / "testdata" / "master-keys.json"
 CONFIG = {
-    "state": {"merged_topic": True},
     "encryption": {"keys": str(KEYS), "key_spaces": ["patients"]},
 }
 

@@ -39,7 +39,7 @@ def regions(tmp_path_factory):
         (folder / name).write_text(token)
     config = {
         "web": {name: {"file": str(folder / name)} for name in TOKENS},
-        "state": {"partition_count": 2, "merge_rules": 2},
+        "state": {"partition_count": 2},
         "encryption": {
             "keys": str(GO / "testdata" / "master-keys.json"),
             "key_spaces": ["patients"],

@@ -87,7 +87,6 @@ async def until_merged(cluster, registry, count):
 def node_config(registry):
     state = {
         "schema_registry": {"url": f"http://127.0.0.1:{free_port()},{registry.url}"},
-        "merged_topic": True,
     }
     return {"state": state | {"merged_framing": "confluent"}}
 

@@ -248,7 +248,7 @@ def regions(tmp_path):
         (tmp_path / name).write_text(token)
     config = {
         "web": {name: {"file": str(tmp_path / name)} for name in TOKENS},
-        "state": {"partition_count": 1, "merge_rules": 2},
+        "state": {"partition_count": 1},
         "encryption": {
             "keys": str(ROOT / "clients" / "go" / "testdata" / "master-keys.json"),
             "key_spaces": ["patients"],

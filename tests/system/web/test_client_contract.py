@@ -73,7 +73,7 @@ async def node():
         return await handler(request)
 
     with added_middleware(fail):
-        async with one_region(consensus=ON, state={"merged_topic": True}) as region:
+        async with one_region(consensus=ON) as region:
             node = await region.elected()
             node.faults = []
             status = node.module("state").status

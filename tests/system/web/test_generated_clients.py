@@ -27,7 +27,7 @@ def operation_count():
 
 @pytest.fixture
 async def node():
-    sections = {"state": {"merge_rules": 2}, "consensus": ON, "mirror": ON}
+    sections = {"consensus": ON, "mirror": ON}
     async with one_region(**sections) as region:
         yield await region.elected()
 
