@@ -10,8 +10,10 @@ import aiohttp
 import pytest
 
 from connectors.log import LogRecord, NewRecord
+from connectors.producer import StateProducer
 from dwcp.config.encryption import add_master_key
 from schemas.ids import Version
+from schemas.partitioning import partition_of
 from streams import topics
 from streams.consensus.scopes import Scope
 from streams.state.crdt.entity import Entity
@@ -119,6 +121,22 @@ class StateRegion(Region):
         """Write as a Kafka producer does."""
         record = NewRecord(change["entity"].encode(), json.dumps(change).encode())
         await self.open_log().append(topics.STATE, self.partition_of(change["entity"]), [record])
+
+    async def log_before_switch(self, *changes):
+        """Leave what 0.8.0 has logged under merge rules 1, before the first node starts.
+
+        A change is in the form of `POST /state`, or of the log.
+        """
+        count = self.settings["state"]["partition_count"]
+        log = self.open_log()
+        specs = topics.topic_specs(topics.TopicSettings(count))
+        await log.create_topics([spec for spec in specs if spec.name == topics.STATE])
+        producer = StateProducer(log, region=self.name, name="earlier")
+        for written in changes:
+            change = producer.draft(written) if "entity" in written else written
+            record = NewRecord(change["entity_id"].encode(), event(change))
+            await log.append(topics.STATE, partition_of(change["entity_id"], count), [record])
+            await pause_s(0.01)
 
     async def move(self, partition, *, with_snapshot=False, leaves_zombie=False):
         """Rebalance a region of two nodes. A zombie never hears from its group again."""

@@ -212,11 +212,10 @@ class Stage:
         GuestMove(name, self.world["east"].node, self.world["west"].node, page_s=2)
 
     async def dead_letter(self, entity):
-        """Write a change whose clock is ahead; its letter is `$number`."""
+        """Write a change that names another region; its letter is `$number`."""
         east = self.world["east"]
         self._variables["number"] = east.cluster.offsets(topics.DEADLETTER)[0][1]
-        stamp = pack_stamp(time.time_ns() // 1_000_000 + 60_000)
-        change = events.put(entity, hybrid_timestamp=stamp, origin_region="east", change_id=entity)
+        change = events.put(entity, origin_region="west", change_id=entity)
         record = NewRecord(entity.encode(), events.event(change))
         await east.open_log().append(topics.STATE, east.partition_of(entity), [record])
         await pause_s(0.2)
@@ -245,6 +244,8 @@ async def full_stage(area):
                 move={"folder": world.folder / region.name},
             )
         east = world["east"]
+        if area == "console":  # releases have shown this letter, which only merge rules 1 make
+            await east.log_before_switch(_ahead_of_time("late-1"))
         east.place((0, 1))
         east.node_count = 2
         east.launch()
@@ -270,6 +271,11 @@ async def lone_stage(*, mirrors):
             )
         await world.start("east")
         yield Stage(world)
+
+
+def _ahead_of_time(entity):
+    stamp = pack_stamp(time.time_ns() // 1_000_000 + 60_000)
+    return events.put(entity, hybrid_timestamp=stamp, origin_region="east", change_id=entity)
 
 
 def _spy_on(class_, method):

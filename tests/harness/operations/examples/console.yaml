@@ -1,6 +1,5 @@
 setup:
   - POST /state: {changes: [{entity: vm-1, type: vm, document: {}}, {entity: pod-1, type: pod, document: {}}]}
-  - dead_letter: late-1
   - dead_letter: late-2
   - wait_s: 60
 GET /: {options: {Accept: text/html}}
