@@ -28,7 +28,7 @@ def open_transaction(producer):
     assert producer.flush(60) == 0
 
 
-@pytest.mark.long("kafka/test_kafka_log.py and simulation/network/test_open_transactions.py")
+@pytest.mark.long("kafka/test_kafka_log.py and simulation/network/test_decided_writes.py")
 async def test_both_regions_say_what_holds_a_partition_back(east, west):
     producer = Producer(
         {
