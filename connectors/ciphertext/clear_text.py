@@ -5,6 +5,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+from connectors.ciphertext.encrypted_parts import parts_of, token_of
 from connectors.ciphertext.jwe import START
 from schemas.changes import StateChange
 from schemas.lifetimes import is_lifetime
@@ -26,6 +27,17 @@ def is_clear_document(text: str | None) -> bool:
     except (ValueError, RecursionError):
         return True
     return not isinstance(members, tuple) or not all(is_ciphertext(value) for _, value in members)
+
+
+def is_clear_merged(text: str) -> bool:
+    """Tell the same of a document in `dwcp.merged`, which may consist of parts."""
+    try:
+        whole, *fields = (part.get("value") for part in parts_of(json.loads(text)))
+    except (ValueError, RecursionError):  # it has no parts
+        return is_clear_document(text)
+    return is_clear_document(json.dumps(whole)) or not all(
+        field is None or is_ciphertext(token_of(field)) for field in fields
+    )
 
 
 def is_clear_change(change: StateChange) -> bool:

@@ -193,7 +193,9 @@ Examples:
 @click.option("--copies-from", multiple=True, help="Source region of mirror topics here.")
 @click.option("--copied", multiple=True, help="Local topic that other regions mirror.")
 @click.option("--follow-acls", is_flag=True, help="Include what `mirror add --follow-acls` needs.")
-@click.option("--merged-topic", is_flag=True, help="Include what `state.merged_topic` needs.")
+@click.option(
+    "--merged-topic", is_flag=True, help="Let a service read all entities from dwcp.merged."
+)
 @click.option(
     "--table", "tables", multiple=True, help="Topic that is a table; a service reads its output."
 )
@@ -228,11 +230,7 @@ def acls(region: str | None, user: str, *, service: bool, as_json: bool, **copyi
     if (region is None) != service:
         raise click.UsageError("give either --region or --service")
     merged_topic = copying.pop("merged_topic")
-    wanted = (
-        producer_access(merged_topic=merged_topic)
-        if region is None
-        else node_access(region, merged_topic=merged_topic)
-    )
+    wanted = producer_access(merged_topic=merged_topic) if region is None else node_access(region)
     tables = _tables_of(copying.pop("tables"), copying.pop("config_path"))
     wanted += table_reader_access(tables) if region is None else table_access(tables)
     trims_logs = copying.pop("trim_logs")

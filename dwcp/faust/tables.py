@@ -70,7 +70,7 @@ class EntityTable(faust.Table):  # type: ignore[misc] # faust is untyped
                 else:
                     await super().on_start()
                 return
-            self.log.warning("Waiting for %s: set state.merged_topic on the nodes", MERGED)
+            self.log.warning("Waiting for %s: start a node, or see `dwcp status`", MERGED)
             await self.sleep(RETRY_S)
 
     def mismatch(self, counts: Mapping[str, int | None]) -> TopicMismatchError | None:

@@ -1,6 +1,5 @@
 """Tells whether a record holds readable data of a subject, for each kind of topic. Pure."""
 
-import json
 import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
@@ -10,9 +9,9 @@ from connectors.ciphertext.clear_text import (
     is_ciphertext,
     is_clear_change,
     is_clear_document,
+    is_clear_merged,
     may_name,
 )
-from connectors.ciphertext.encrypted_parts import parts_of, token_of
 from connectors.encryption import subject_of
 from schemas.errors import EventError
 from schemas.framing import merged_entity
@@ -126,14 +125,7 @@ def _in_consensus(topic: str, subject: str, key: bytes, value: bytes) -> bool:
 def _in_merged(subject: str, key: bytes, value: bytes) -> bool:
     if not value or subject_of(key.decode(errors="replace")) != subject:
         return False
-    text = merged_entity(value)["document"]
-    try:
-        whole, *fields = (part.get("value") for part in parts_of(json.loads(text)))
-    except (ValueError, RecursionError):  # it has no parts
-        return is_clear_document(text)
-    return is_clear_document(json.dumps(whole)) or not all(
-        field is None or is_ciphertext(token_of(field)) for field in fields
-    )
+    return is_clear_merged(merged_entity(value)["document"])
 
 
 OWN_TOPICS: Final[Mapping[str, Callable[[str, bytes, bytes], bool]]] = {

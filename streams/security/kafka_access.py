@@ -1,7 +1,8 @@
 """What a node, and a service that writes, need to do in their region's Kafka: no more."""
 
-from collections.abc import Collection
-from typing import Final
+import shlex
+from collections.abc import Collection, Mapping
+from typing import Any, Final
 
 from connectors.kafka.admin.access import Access, Operation
 from streams import topics
@@ -24,21 +25,33 @@ _OWN_TOPICS: Final = (
     topics.WANTED,
     topics.LOG,
     topics.LOG_SNAPSHOTS,
+    topics.MERGED,
 )
 
 
-def node_access(region: str, group_id: str = "", *, merged_topic: bool = False) -> list[Access]:
+def node_access(region: str, group_id: str = "") -> list[Access]:
     """Return what a node needs.
 
     Its topics it creates itself; where they exist already, CREATE is not needed.
     """
-    names = (*_OWN_TOPICS, topics.MERGED) if merged_topic else _OWN_TOPICS
     return [
-        *(Access("topic", name, ("READ", "WRITE", "DESCRIBE_CONFIGS")) for name in names),
+        *(Access("topic", name, ("READ", "WRITE", "DESCRIBE_CONFIGS")) for name in _OWN_TOPICS),
         Access("topic", "dwcp.", ("CREATE",), is_prefix=True),
         Access("group", group_id or group_of(region), ("READ",)),
         Access("transactional-id", f"{group_of(region)}-", ("WRITE",), is_prefix=True),
     ]
+
+
+def merged_grant(client: Mapping[str, Any]) -> str:
+    """Return the command that lets a node with these Kafka client settings write `dwcp.merged`."""
+    is_anonymous = client.get("security_protocol") == "PLAINTEXT"
+    # Only the brokers know which name they make of a certificate or a token.
+    user = "ANONYMOUS" if is_anonymous else client.get("sasl_plain_username") or "NAME"
+    words = ["--bootstrap-server", client.get("bootstrap_servers", "BROKERS"), "--add"]
+    words += ("--allow-principal", f"User:{user}")
+    for operation in ("Create", "Read", "Write", "DescribeConfigs"):
+        words += ("--operation", operation)
+    return shlex.join(["kafka-acls.sh", *words, "--topic", topics.MERGED])
 
 
 def copying_access(
@@ -95,7 +108,10 @@ def trimming_access(copies_from: Collection[str]) -> list[Access]:
 
 
 def producer_access(*, merged_topic: bool = False) -> list[Access]:
-    """Return what a `StateProducer`, or `dwcp produce`, needs; and a reader of `dwcp.merged`."""
+    """Return what a `StateProducer`, or `dwcp produce`, needs.
+
+    Only with `merged_topic` may it read `dwcp.merged`, which shows it every entity.
+    """
     return [
         *([Access("topic", topics.MERGED, ("READ",))] if merged_topic else []),
         Access("topic", topics.STATE, ("WRITE", "DESCRIBE_CONFIGS")),

@@ -23,7 +23,6 @@ from streams.ownership.assignment import (
     Member,
     assign,
 )
-from streams.security.kafka_access import node_access
 from streams.state.admin.offset_reset import accept
 from streams.state.crdt.entity_records import entity_record, load_entity
 from streams.state.crdt.merging import Buckets
@@ -77,7 +76,6 @@ async def test_every_kind_of_change_is_published(region):
         add("a", 2),
         patch("a", discard),
         delete("a"),
-        add("a"),
         put("a"),
         delete("never-seen"),
     )
@@ -88,7 +86,7 @@ async def test_every_kind_of_change_is_published(region):
         {"x": 1, "n": 2},
         {"x": 1, "n": 2, "tags": []},
         None,
-        {"n": 3, "tags": []},
+        {},
     ]
     assert region.seen == {}
 
@@ -173,17 +171,12 @@ def test_release_0_1_0_takes_the_note_for_that_of_a_region_that_cannot_exist():
         check_region("region", name)
 
 
-def test_its_acl_is_listed_only_when_it_is_on():
-    assert topics.MERGED not in {access.name for access in node_access(REGION)}
-    assert topics.MERGED in {access.name for access in node_access(REGION, merged_topic=True)}
-
-
 async def test_it_waits_for_the_other_nodes_and_says_so(region):
     region.write(add("a"))
     dissenter = await region.add_dissenter()
     await region.restart()
     assert region.table() == {}
-    assert "until every node" in health(region.node)
+    assert "a node of the region has it off" in health(region.node)
     assert metric(region.node, "dwcp_merged_waiting_partitions") == len(PARTITIONS)
 
     for is_agreed in (True, False, True):
@@ -488,7 +481,7 @@ async def test_merge_functions_apply_and_a_new_one_rewrites_what_it_changes(regi
     assert len(region.seen["b"]) == 1
 
     await region.restart(merges={"vm": lambda _, values: set(values)})
-    assert "offset 0 of dwcp.state/0 in ams is no JSON" in health(region.node)
+    assert "offset 1 of dwcp.state/0 in ams is no JSON" in health(region.node)
     region.world.check()
 
 
@@ -499,7 +492,7 @@ async def test_a_merge_that_json_has_no_number_for_is_left_out(region, result):
     await region.restart(merges={"vm": lambda *_: result})
 
     assert region.table() == {"a": ("vm", {"v": [3]})}
-    assert "offset 0 of dwcp.state/0 in ams is no JSON" in health(region.node)
+    assert "offset 1 of dwcp.state/0 in ams is no JSON" in health(region.node)
 
 
 async def test_a_document_that_is_too_large_holds_up_no_other(region):
@@ -557,7 +550,7 @@ async def test_a_write_that_hangs_shows_in_health(region):
     [
         (2, "compact", "another application"),
         (3, "compact", "3 partitions"),
-        (2, "delete", "policy"),
+        (2, "delete", "another application"),
     ],
 )
 async def test_a_foreign_topic_is_left_alone(region, partition_count, policy, cause):

@@ -8,21 +8,21 @@ from click.testing import CliRunner
 
 from connectors.kafka.admin.access import Access, named
 from dwcp.cli import main
-from streams.security.kafka_access import node_access, producer_access
-from streams.topics import TopicSettings, log_specs, topic_specs
+from streams.security.kafka_access import merged_grant, node_access, producer_access
+from streams.topics import TopicSettings, log_specs, merged_spec, topic_specs
 from tests.harness.acl_table import documented_access
 
 
 def test_every_topic_of_a_region_is_in_the_list() -> None:
     listed = {one.name for one in node_access("eu-west") if one.kind == "topic"}
 
-    specs = topic_specs(TopicSettings()) + log_specs(1, 1)
+    specs = topic_specs(TopicSettings()) + log_specs(1, 1) + [merged_spec(TopicSettings())]
     assert {spec.name for spec in specs} == listed - {"dwcp."}
 
 
 @pytest.mark.parametrize(
     ("role", "needed"),
-    [("node", access) for access in node_access("eu-west", merged_topic=True)]
+    [("node", access) for access in node_access("eu-west")]
     + [("service", access) for access in producer_access(merged_topic=True)],
     ids=str,
 )
@@ -51,6 +51,33 @@ def test_the_command_prints_lines_for_kafka_s_own_tool_and_json() -> None:
     ]
     service = CliRunner().invoke(main, ["kafka", "acls", "--service", "--user", "s"]).stdout
     assert len(service.splitlines()) == len(producer_access())
+
+
+@pytest.mark.parametrize(
+    ("words", "has_it"),
+    [
+        ("--region eu", True),
+        ("--region eu --merged-topic", True),
+        ("--service", False),
+        ("--service --merged-topic", True),
+    ],
+)
+def test_a_service_reads_the_merged_topic_only_if_asked(words: str, *, has_it: bool) -> None:
+    printed = CliRunner().invoke(main, ["kafka", "acls", "--user", "u", *words.split()]).stdout
+
+    assert printed.count("--topic dwcp.merged") == has_it
+
+
+@pytest.mark.parametrize(
+    ("client", "principal"),
+    [
+        ({"security_protocol": "PLAINTEXT"}, "User:ANONYMOUS"),
+        ({"security_protocol": "SASL_SSL", "sasl_plain_username": "a b"}, "'User:a b'"),
+        ({"security_protocol": "SSL"}, "User:NAME"),
+    ],
+)
+def test_the_grant_names_the_login_if_it_is_known(client: dict[str, str], principal: str) -> None:
+    assert f" --allow-principal {principal} " in merged_grant(client)
 
 
 @pytest.mark.parametrize(

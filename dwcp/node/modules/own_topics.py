@@ -16,7 +16,8 @@ from connectors.supervisor import running
 from dwcp.node.health.replicas import configured_problems, unconfigured_problems
 from dwcp.node.module import Module, Node
 from dwcp.node.preparation import NODE_TOPICS
-from schemas.errors import LogError
+from schemas.access_errors import KafkaAccessError
+from schemas.errors import LogError, TopicMismatchError
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.topics import MERGED, TopicSettings, is_own, log_specs, merged_spec, topic_specs
 
@@ -36,6 +37,7 @@ class OwnTopicsModule(Module):
         self._names = {*NODE_TOPICS, *(name for module in modules for name in module.topics)}
         if node.config.state.merged_topic and node.config.state.enabled:
             self._names.add(MERGED)
+        self._merged_id: str | None = None  # once it is known to be ours
         self._problems: list[Problem] = []
 
     async def start(self, stack: AsyncExitStack) -> None:
@@ -54,6 +56,8 @@ class OwnTopicsModule(Module):
     async def _check(self) -> None:
         specs = self._specs()
         described = await self._node.log.inspect_topics([spec.name for spec in specs])
+        if MERGED in described and not await self._is_ours(described[MERGED]):
+            del described[MERGED]  # its publishers say why, and it is nothing to alter
         problems = [
             *_setting_problems(specs, described, self._node.client["bootstrap_servers"]),
             *await self._replica_problems(),
@@ -62,6 +66,21 @@ class OwnTopicsModule(Module):
             if problem not in self._problems:
                 log.warning("topic.unsafe", text=problem.cause, remedy=problem.remedy)
         self._problems = problems
+
+    async def _is_ours(self, merged: TopicDescription | LogError) -> bool:
+        """Tell whether we may use `dwcp.merged`, and no other application has written to it."""
+        # A node that only mirrors loads no CRDTs.
+        from streams.state.merged.takeover import check_not_foreign  # noqa: PLC0415
+
+        if isinstance(merged, LogError):
+            return not isinstance(merged, KafkaAccessError)
+        if merged.info.topic_id != self._merged_id:
+            try:
+                await check_not_foreign(self._node.log, MERGED)
+            except (TopicMismatchError, KafkaAccessError):
+                return False
+            self._merged_id = merged.info.topic_id
+        return True
 
     async def _replica_problems(self) -> list[Problem]:
         """Mirror topics get a command of their own, because it may copy much more."""

@@ -6,7 +6,6 @@ import os
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
-from functools import partial
 from typing import Any, Final, NamedTuple
 
 from connectors.encryption import DESTROYED, KEYS_TOPIC, Encryption, hashed_subject, subject_of
@@ -25,9 +24,10 @@ from streams.links.query_kind import QueryKind, Reveals
 from streams.mirror.mirror import Mirror
 from streams.security.gate import is_merged
 from streams.settings_topic import load_settings
+from streams.state.snapshots.format import MERGED_KEY, MergedNote
 from streams.state.tables.io import catalog
 from streams.state.tables.shapes import Part, UsedShape
-from streams.topics import table_of
+from streams.topics import MERGED, SNAPSHOTS, table_of
 
 # It names the subject, as releases up to 0.6.0 need it.
 QUERY: Final = QueryKind("remains", Reveals.NOTHING_RESTRICTED)
@@ -151,8 +151,18 @@ class RemainsSearch:
         inputs = filter(wanted.is_in, self._mirror.marks.origins.tables.topics)
         rows = RowFinder({topic: await self._key_schemas(topic) for topic in [*inputs]})
         names = await self._topics(wanted, rows.key_schemas)
-        is_readable = partial(wanted.is_readable, rows=rows)
+        was_published = False
+
+        def is_readable(topic: str, record: LogRecord) -> bool:
+            nonlocal was_published
+            was_published |= topic == SNAPSHOTS and _notes_publishing(record)
+            return wanted.is_readable(topic, record, rows)
+
         readable, unsearched = await self._search_topics(names, is_readable, deadline)
+        if was_published and MERGED not in names:  # Kafka lists no topic that we may not see
+            hidden = await self._describe(MERGED)
+            if isinstance(hidden, LogError):
+                unsearched.append(_unsearched(self._region, MERGED, str(hidden)))
         unsearched += (_unsearched(self._region, t, _UNREAD_KEYS) for t in sorted(rows.unread))
         stored_keys, unsearched_keys = await self._search_keys(wanted, deadline)
         return dict(zip(_PARTS, (readable, unsearched, stored_keys, unsearched_keys), strict=True))
@@ -233,6 +243,12 @@ class RemainsSearch:
         starts, ends = await self._log.start_offsets(topic), await self._log.end_offsets(topic)
         async for partition, record in records_until(self._log, topic, starts, ends):
             places.take(partition, record, is_wanted=is_wanted(topic, record))
+
+
+def _notes_publishing(snapshot_record: LogRecord) -> bool:
+    """Tell whether a record says that nodes have written to `dwcp.merged`."""
+    is_note = snapshot_record.key == MERGED_KEY
+    return is_note and MergedNote.decode(snapshot_record.value).reserved > 0
 
 
 def _drop_dates_of_copies(key_rows: list[Json], source: str) -> None:

@@ -204,7 +204,10 @@ class Source:
         asked_s = now_s()
         description = (await self._log.inspect_topics([MERGED])).get(MERGED)
         if description is None:
-            raise LogUnavailableError(f"there is no {MERGED} yet: see `dwcp status`, and try later")
+            raise LogUnavailableError(
+                f"there is no {MERGED} yet: see `dwcp status`, and try later; nodes with "
+                "`state.merged_topic: false` create none"
+            )
         if isinstance(description, LogError):
             raise description
         wanted = [(MERGED, partition) for partition in range(description.info.partition_count)]

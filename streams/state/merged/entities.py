@@ -3,6 +3,8 @@
 import contextlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
+from connectors.ciphertext.clear_text import is_clear_merged
+from connectors.encryption import Encryption
 from connectors.log import Log, NewRecord, PartitionOffsets
 from schemas.errors import SchemaRegistryError
 from schemas.safe_text import safe_text
@@ -10,7 +12,13 @@ from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import Merges
 from streams.state.merged.comparison import Comparison
 from streams.state.merged.output import Contents, LeftOutError
-from streams.state.merged.records import encode_value, entity_id_of, merged_record, merged_value
+from streams.state.merged.records import (
+    document_text,
+    encode_value,
+    entity_id_of,
+    merged_record,
+    merged_value,
+)
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.records.own_schemas import OwnSchemas
 from streams.state.snapshots.format import MergedNote
@@ -26,6 +34,7 @@ class EntityOutput:
         merges: The services' own merge functions.
         framing: Has the schema id, if records begin with one.
         prepared: From before the takeover; it listens to the entities until it is used.
+        encryption: Knows the key-spaces whose clear text the topic's readers must not get.
     """
 
     is_waiting = False
@@ -37,6 +46,7 @@ class EntityOutput:
         merges: Merges,
         framing: OwnSchemas | None,
         prepared: Comparison | None,
+        encryption: Encryption | None,
     ) -> None:
         self._log = log_
         self._owned = owned
@@ -45,6 +55,7 @@ class EntityOutput:
         self._framing = framing
         self._encode = framing.frame_merged if framing else encode_value
         self._prepared = prepared
+        self._encryption = encryption
         self._comparison: Comparison | None = None
         self._schema_id: int | None = None  # with which the topic was compared
 
@@ -111,6 +122,9 @@ class EntityOutput:
             value = merged_value(entity, version, self._merges, self._encode)
         except (TypeError, ValueError, RecursionError) as error:
             raise LeftOutError(f"is no JSON ({safe_text(error)}): correct state.merges") from error
+        is_encrypted = self._encryption is not None and self._encryption.covers(entity_id)
+        if is_encrypted and is_clear_merged(document_text(entity, self._merges)):
+            raise LeftOutError("has clear text in an encrypted key-space: put it again at a node")
         return (merged_record(entity_id, value, version),)
 
     def note_taken(self, entity_id: str, records: Sequence[NewRecord]) -> None:

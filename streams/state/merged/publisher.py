@@ -122,7 +122,10 @@ class MergedPublisher:
         self.output = output
         # An attempt proves that the partition is still ours before it opens a writer.
         self.retries = Retries(
-            "merged.failed", on=(DwcpError, WriterFencedError), partition=owned.number
+            "merged.failed",
+            on=(DwcpError, WriterFencedError),
+            has_own_status=True,
+            partition=owned.number,
         )
         self.is_filled = False
         self.behind_since_s: float | None = asyncio.get_running_loop().time()

@@ -29,7 +29,12 @@ async def prepare_topic(log_: Log, spec: TopicSpec, note: MergedNote) -> None:
                 f"{spec.name} has {topic.partition_count} partitions and needs "
                 f"{spec.partition_count}: {_remedy(spec.name)}"
             )
-    await log_.create_topics([spec])
+    try:
+        await log_.create_topics([spec])
+    except TopicMismatchError:
+        if await log_.describe_topics([spec.name]):  # "alter it" is no advice for a stranger's
+            await check_not_foreign(log_, spec.name)
+        raise
 
 
 async def check_not_foreign(log_: Log, topic: str) -> None:
@@ -68,5 +73,5 @@ def foreign_error(topic: str, partition: int) -> TopicMismatchError:
 
 
 def _remedy(topic: str) -> str:
-    other = "turn state.merged_topic off" if topic == MERGED else "remove the table"
+    other = "set `state.merged_topic: false`" if topic == MERGED else "remove the table"
     return f"delete the topic if nobody needs it, or {other}"

@@ -1,15 +1,19 @@
 """A node's part in `dwcp.merged`: when it publishes, and what it prepares for a takeover."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 import structlog
 
 from connectors.log import TopicSpec
-from schemas.errors import DwcpError, LogError
+from connectors.retries import describe
+from schemas.access_errors import KafkaAccessError
+from schemas.errors import DwcpError, LogError, TopicMismatchError
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.ownership.assignment import MERGED_TOPIC, Assignment
-from streams.security.kafka_access import group_of
+from streams.security.kafka_access import group_of, merged_grant
 from streams.state.crdt.partition import PartitionState
 from streams.state.merged.comparison import Comparison
 from streams.state.merged.entities import EntityOutput
@@ -23,21 +27,35 @@ from streams.topics import MERGED
 
 log = structlog.get_logger(__name__)
 
+_NOT_AGREED: Final = (
+    f"{MERGED} is not written while a node of the region has it off, as 0.8.0 has by default"
+)
+_TO_AGREE: Final = "finish the upgrade, or give all nodes the same `state.merged_topic`"
+
 
 class MergedTopic:
-    """Publishes a node's announced partitions, while all nodes of the region have it on."""
+    """Publishes a node's announced partitions, while all nodes of the region have it on.
+
+    Args:
+        manager: Has the partitions.
+        fail: Told of a bug.
+        framing: Has the schema id, if records begin with one.
+        client: The settings of the node's Kafka client, for the command that grants it the topic.
+    """
 
     def __init__(
         self,
         manager: PartitionManager,
         fail: Callable[[BaseException], None],
         framing: OwnSchemas | None = None,
+        client: Mapping[str, Any] | None = None,
     ) -> None:
         self._manager = manager
         self._log = manager.context.log
         self._framing = framing
         self._encode = framing.frame_merged if framing else encode_value
         self._fail = fail
+        self._grant = merged_grant(client or {})
         self._publishers: Publishers | None = None
         self._is_agreed = False
         self._prepared: WeakKeyDictionary[PartitionState, Comparison] = WeakKeyDictionary()
@@ -73,9 +91,22 @@ class MergedTopic:
 
     def problems(self) -> Iterator[Problem]:
         """Say why the topic is behind or incomplete."""
-        status = self.to_json()
-        for trouble in status["troubles"] if status else ():
-            yield Problem("state", ProblemKind.MERGED_TOPIC, Severity.DEGRADED, trouble)
+        if (status := self.to_json()) is None:
+            return
+        problem = partial(Problem, "state", ProblemKind.MERGED_TOPIC)
+        if _NOT_AGREED in status["troubles"]:
+            # Nobody relies on a topic that was never written, and an upgrade ends that by itself.
+            is_stale = any(owned.notes.merged.reserved for owned in self._manager.active.values())
+            yield problem(
+                Severity.DEGRADED if is_stale else Severity.WARNING, _NOT_AGREED, _TO_AGREE
+            )
+        elif refusal := self._refusal():
+            remedy = f"run {self._grant}" if isinstance(refusal, KafkaAccessError) else ""
+            yield problem(
+                Severity.DEGRADED, f"{MERGED} is not written: {describe(refusal)}", remedy
+            )
+        else:
+            yield from (problem(Severity.DEGRADED, trouble) for trouble in status["troubles"])
 
     def to_json(self) -> PublishingStatus | None:
         """Return the status of this node's partitions; None if the topic is off."""
@@ -83,10 +114,7 @@ class MergedTopic:
             return None
         status = self._publishers.status(self._manager.announced)
         if self._manager.announced and not self._is_agreed:
-            status["troubles"].append(
-                f"{MERGED} is not written until every node of the region is upgraded and has "
-                "state.merged_topic on"
-            )
+            status["troubles"].append(_NOT_AGREED)
         return status
 
     def follow_partitions(self) -> None:
@@ -96,9 +124,18 @@ class MergedTopic:
             wanted = {p: owned for p, owned in self._manager.active.items() if p in announced}
             self._publishers.follow(wanted, self._output_of)
 
+    def _refusal(self) -> BaseException | None:
+        """Return an error that is about the whole topic, and so stops every partition."""
+        for publisher in self._publishers.by_partition.values() if self._publishers else ():
+            error = publisher.retries.error
+            if isinstance(error, KafkaAccessError | TopicMismatchError) and MERGED in str(error):
+                return error
+        return None
+
     def _output_of(self, owned: OwnedPartition) -> EntityOutput:
         prepared = self._prepared.pop(owned.state, None)
-        return EntityOutput(self._log, owned, self._manager.view.merges, self._framing, prepared)
+        merges, encryption = self._manager.view.merges, self._manager.context.encryption
+        return EntityOutput(self._log, owned, merges, self._framing, prepared, encryption)
 
     async def _prepare(self, state: PartitionState) -> None:
         """Compare a preloaded partition with the topic; raises `LogError`."""

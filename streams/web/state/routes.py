@@ -78,7 +78,7 @@ class StateRoutes:
 
     async def _watch_from(self, call: _WatchCall, wanted: Filter, start: str) -> web.StreamResponse:
         if self.resumable is None:
-            text = f"`{FROM}` needs dwcp.merged: set `state.merged_topic: true` on all nodes"
+            text = f"`{FROM}` needs dwcp.merged: remove `state.merged_topic: false` from all nodes"
             return json_error(*MODULE_OFF, text)
         with self.resumable.serving():
             try:

@@ -20,7 +20,7 @@ from tests.harness.web_node import one_node
 
 @pytest.fixture
 async def publishing():
-    async with one_node(state={"merged_topic": True}) as node:
+    async with one_node() as node:
         status = node.module("state").status
         await until(lambda: not status()["merged_topic"]["waiting"], 60, "the filled topic")
         yield node
@@ -68,11 +68,12 @@ async def test_the_command_counts_entities_and_prints_positions(publishing):
     assert sorted(last) == ["document", "entity", "position", "type", "version"]
 
 
-async def test_a_node_without_the_topic_names_the_setting(node):
-    status, body = await node.get("/watch?from=now")
+async def test_a_node_without_the_topic_names_the_setting():
+    async with one_node(state={"merged_topic": False}) as node:
+        status, body = await node.get("/watch?from=now")
 
     assert (status, body["error"]["reason"]) == (404, "ModuleOff")
-    assert "state.merged_topic: true" in body["error"]["message"]
+    assert "state.merged_topic: false" in body["error"]["message"]
 
 
 async def test_a_release_that_ignores_the_position_is_not_believed():

@@ -35,9 +35,10 @@ from streams.security.kafka_access import (
     trimming_access,
 )
 from streams.settings_topic import SettingsView
-from streams.topics import TopicSettings, log_specs, topic_specs
+from streams.topics import TopicSettings, log_specs, merged_spec, topic_specs
 from tests.harness.clusters import new_topic, values
 from tests.harness.compliance import WHOLE
+from tests.harness.erasures import erase
 from tests.harness.polling import eventually
 from tests.harness.secured_kafka import (
     NODE,
@@ -83,7 +84,8 @@ async def log(kafka: SecuredKafka, password: Path) -> AsyncIterator[KafkaLog]:
 
 async def create_topics(kafka: SecuredKafka) -> None:
     log = KafkaLog({"bootstrap_servers": kafka.broker.bootstrap})
-    await log.create_topics([*topic_specs(TopicSettings(PARTITIONS)), *log_specs(1, 1)])
+    settings = TopicSettings(PARTITIONS)
+    await log.create_topics([*topic_specs(settings), *log_specs(1, 1), merged_spec(settings)])
     await log.close()
 
 
@@ -173,13 +175,13 @@ async def test_the_merged_topic_waits_for_its_right_and_holds_nothing_up(
 ) -> None:
     async def is_refused() -> bool:
         cause = (await get_json(node.url, "/status"))["modules"]["state"]["cause"]
-        return "dwcp.merged/0 is not written: Kafka does not allow us" in cause
+        return "dwcp.merged is not written: Kafka does not allow us" in cause
 
     async def is_filled() -> bool:
         merged = (await get_json(node.url, "/status"))["merged_topic"]
         return bool(merged["written"] and not merged["waiting"] and not merged["troubles"])
 
-    await kafka.allow(node_access(REGION))
+    await kafka.allow([one for one in node_access(REGION) if one.name != topics.MERGED])
     node = NodeProcess("eu-west-1", tmp_path / "node")
     config = {"region": REGION, "kafka": kafka.config(password), "link": {"plain": True}}
     state = {"partition_count": PARTITIONS, "merged_topic": True}
@@ -189,8 +191,12 @@ async def test_the_merged_topic_waits_for_its_right_and_holds_nothing_up(
         shown = await get_json(node.url, f"/state/vm-1?token={answer['token']}")
         assert shown["document"] == {"n": -1}
         await until(is_refused, 60, "the refusal in the node's health")
+        (problem,) = (await get_json(node.url, "/status"))["problems"]
+        assert problem["remedy"].endswith("--operation DescribeConfigs --topic dwcp.merged")
+        _, report = await erase(node, "nobody", 30)
+        assert not report["waiting"]
 
-        await kafka.add([*{*node_access(REGION, merged_topic=True)} - {*node_access(REGION)}])
+        await kafka.add([one for one in node_access(REGION) if one.name == topics.MERGED])
         await until(is_filled, 90, "the topic")
     finally:
         await node.stop()
