@@ -106,10 +106,10 @@ def _member_rows(release: Release) -> list[dict[str, Any]]:
 
 
 def member_table(runs: dict[str, list[dict[str, Any]]]) -> str:
-    """Return milliseconds by operation, rules and size; each cell has those of all runs."""
+    """Return milliseconds by operation and size; each cell has those of all runs."""
     cells: dict[str, dict[str, str]] = {}
     for rows in zip(*runs.values(), strict=True):
-        column = f"rules {rows[0]['rules']}, {rows[0]['members']:,}"
+        column = f"{rows[0]['members']:,}"
         times = " / ".join(_shown_ms(row["cpu_ms"]) for row in rows)
         cells.setdefault(rows[0]["operation"], {})[column] = times
     columns = list(next(iter(cells.values())))

@@ -264,7 +264,7 @@ class Spent(NamedTuple):
 async def measure_idle(count: int, seconds: int) -> dict[str, Any]:
     """Return what one node costs in a mesh of real regions that nobody writes to."""
     names = [f"region-{number}" for number in range(count)]
-    state = {"merge_rules": 2, "snapshot_interval_s": StateConfig().snapshot_interval_s}
+    state = {"snapshot_interval_s": StateConfig().snapshot_interval_s}
     with tempfile.TemporaryDirectory(prefix="dwcp-gossip-") as folder:
         cluster = Regions(
             Path(folder),
@@ -279,7 +279,6 @@ async def measure_idle(count: int, seconds: int) -> dict[str, Any]:
             console.log(f"starting {count} regions")
             await cluster.start()
             await cluster.wait_for_routes(START_S)
-            await cluster.wait_for_rules(START_S)
             await asyncio.sleep(IDLE_WARM_UP_S)
             row = await watch_idle(cluster, seconds)
         finally:

@@ -5,7 +5,6 @@ packages. So it imports only what those have, and writes one JSON line for each 
 """
 
 import contextlib
-import itertools
 import json
 import signal
 import time
@@ -21,8 +20,6 @@ from streams.state.admin.backup import typed_fields
 from streams.state.crdt.outcomes import Position
 from streams.state.crdt.partition import PartitionState
 from streams.state.rules.amending import Amending
-from streams.state.rules.surprises import Surprises
-from streams.state.rules.translation import Written
 from streams.state.rules.trial import Trial
 from streams.state.writes.conditions import etag_of
 
@@ -31,6 +28,8 @@ CAP_S: Final = 5
 ARRAY_BATCH: Final = "batch: patch array elements"
 _ENTITY: Final = "large"
 _NOW_MS: Final = 1_800_000_000_000
+
+Written = dict[str, Any]
 
 
 class Case(NamedTuple):
@@ -83,13 +82,12 @@ def cases(size: int) -> dict[str, Case]:
 class Regions:
     """One partition at the origin of some changes, and at a peer."""
 
-    def __init__(self, rules: int, before: Sequence[Written]) -> None:
+    def __init__(self, before: Sequence[Written]) -> None:
         self.origin = PartitionState(0, 1)
         self.peer = PartitionState(0, 1)
         self._amending = Amending("origin", self.origin)
-        self._reviewer = self._amending if rules > 1 else Surprises()
         for state in (self.origin, self.peer):
-            for region in ("origin", "peer") if rules > 1 else ():
+            for region in ("origin", "peer"):
                 state.apply(SWITCH, Position(region, 0, _NOW_MS))
             state.apply(_batch("peer", before), Position("peer", 1, _NOW_MS))
 
@@ -118,7 +116,7 @@ class Regions:
 
     def _append(self, record: bytes) -> int:
         position = Position("origin", self.origin.vector.get("origin", 0), _NOW_MS + 1)
-        outcome = self.origin.apply(record, position, self._reviewer)
+        outcome = self.origin.apply(record, position, self._amending)
         self.peer.apply(record, position)
         assert not outcome.rejected, outcome.rejected
         return position.offset
@@ -145,10 +143,10 @@ def _content(change: Written) -> dict[str, Any]:
     return {"operation": "put", "document": dump_document(change["document"]), "deltas": []}
 
 
-def churned(rules: int, size: int) -> Regions:
+def churned(size: int) -> Regions:
     """Return regions whose entity has had many fields, and has none now."""
     ones = {f"/map/m{number}": 1 for number in range(size)}
-    return Regions(rules, [{"document": {}}, {"patch": ones}, {"remove": list(ones)}])
+    return Regions([{"document": {}}, {"patch": ones}, {"remove": list(ones)}])
 
 
 def _cpu_ms(work: Callable[..., object], *arguments: object) -> float:
@@ -166,14 +164,14 @@ def _cpu_ms(work: Callable[..., object], *arguments: object) -> float:
     return (time.thread_time() - began) * 1_000
 
 
-def _measurements(rules: int, size: int) -> Iterator[tuple[str, float]]:
+def _measurements(size: int) -> Iterator[tuple[str, float]]:
     """Yield the time of each case over HTTP or from a Kafka producer, whichever is slower."""
     for name, case in cases(size).items():
-        slowest_ms = _cpu_ms(Regions(rules, case.before).post, case.changes)
+        slowest_ms = _cpu_ms(Regions(case.before).post, case.changes)
         if slowest_ms < CAP_S * 1_000:
-            slowest_ms = max(slowest_ms, _cpu_ms(Regions(rules, case.before).produce, case.changes))
+            slowest_ms = max(slowest_ms, _cpu_ms(Regions(case.before).produce, case.changes))
         yield name, slowest_ms
-    regions = churned(rules, size)
+    regions = churned(size)
     yield "first read after removals", _cpu_ms(regions.read)
     regions.produce([{"patch": {"/map/new": 1}}])
     yield "read after one more patch", _cpu_ms(regions.read)
@@ -182,9 +180,9 @@ def _measurements(rules: int, size: int) -> Iterator[tuple[str, float]]:
 def main() -> None:
     """Measure all cases."""
     signal.signal(signal.SIGPROF, signal.default_int_handler)  # no `except Exception` catches it
-    for rules, size in itertools.product((1, 2), SIZES):
-        for name, cpu_ms in _measurements(rules, size):
-            line = {"operation": name, "rules": rules, "members": size, "cpu_ms": round(cpu_ms, 1)}
+    for size in SIZES:
+        for name, cpu_ms in _measurements(size):
+            line = {"operation": name, "members": size, "cpu_ms": round(cpu_ms, 1)}
             print(json.dumps(line), flush=True)
 
 

@@ -13,9 +13,8 @@ ready, MiB are resident memory then, CPU is of the process; "read" is what stand
 topic. The last line gives the memory of an empty node and of each further entity, from the most
 that a node held while it folded the writes or started.
 
-With `--fleet`, the entities are VMs of 890 bytes, which `patch` also gives a field and a counter,
-and the node has merge rules 2 and the merged topic. "Settled" is when that topic is current again.
-`--commit` runs the node of another commit; a release has merge rules 1.
+With `--fleet`, the entities are VMs of 890 bytes, which `patch` also gives a field and a counter.
+"Settled" is when the merged topic is current again. `--commit` runs the node of another commit.
 """
 
 import argparse
@@ -38,7 +37,7 @@ from rich.table import Table
 
 from benchmarks.state_rates.fleet import Fleet, Shape
 from benchmarks.state_rates.meter import peak_mib
-from benchmarks.state_rates.regions import environment_of, state_config_of
+from benchmarks.state_rates.regions import defaults_for, environment_of, state_config_of
 from benchmarks.state_rates.stock import produce, stock_producer
 from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import free_port
@@ -96,7 +95,7 @@ async def row(entities: int, rounds: int, options: argparse.Namespace) -> dict[s
     with tempfile.TemporaryDirectory(prefix="dwcp-restart-") as name:
         folder = Path(name)
         state = {"partition_count": PARTITION_COUNT, "snapshot_interval_s": SNAPSHOT_S}
-        state |= state_config_of(options.commit) if options.fleet else {}
+        state |= state_config_of(options.commit) if options.fleet else defaults_for(options.commit)
         environment = environment_of(options.commit, name) if options.commit else {}
         async with KafkaBroker(folder / "kafka", port=free_port()) as broker:
             kafka = {"bootstrap": broker.bootstrap}

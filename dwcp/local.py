@@ -41,7 +41,6 @@ REGISTRY_PORT: Final = 18_081
 START_ATTEMPTS: Final = 3
 POLL_S: Final = 0.2
 _LAST_LINES: Final = 15
-_RULES_FILE: Final = "merge-rules.txt"  # data of release 0.3.0 has none
 _MEMBERS_FILE: Final = "members-only"  # older data has none, and keeps admitting unlisted regions
 _REGISTRIES_FILE: Final = "registries.json"
 _LOG_FILE: Final = "up.log"
@@ -50,11 +49,10 @@ _TEMPORARY: Final = "--temporary"
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """The regions to start. The last two fields are kept for later starts; None: as before."""
+    """The regions to start. `registries` are kept for later starts; None: as before."""
 
     regions: Sequence[str]
     topology: str = MESH
-    merge_rules: int | None = None
     registries: Registries | None = None
 
 
@@ -111,14 +109,6 @@ async def down_regions(regions: Sequence[dict[str, Any]], registries: Registries
     return [one["region"] for one in regions if not await answers(one)]
 
 
-def local_rules(folder: Path) -> int:
-    """Return `state.merge_rules` for a folder: as last chosen, else 2 unless it has data."""
-    try:
-        return 2 if (folder / _RULES_FILE).read_text().strip() == "2" else 1
-    except FileNotFoundError:
-        return 1 if _has_data(folder) else 2
-
-
 def local_registries(folder: Path) -> Registries:
     """Return the Schema Registries that were last chosen for a folder."""
     try:
@@ -132,10 +122,7 @@ def local_registries(folder: Path) -> Registries:
 
 def node_settings(folder: Path) -> dict[str, Any]:
     """Return the sections that all nodes in a folder have in common."""
-    return {
-        "state": {"merged_topic": True, "merge_rules": local_rules(folder)},
-        "link": {"members_only": (folder / _MEMBERS_FILE).exists()},
-    }
+    return {"link": {"members_only": (folder / _MEMBERS_FILE).exists()}}
 
 
 def _has_data(folder: Path) -> bool:
@@ -165,7 +152,6 @@ def spawn_local(
 ) -> subprocess.Popen[bytes]:
     """Store what is wanted in a folder, and start the background process."""
     (folder / "regions.json").unlink(missing_ok=True)
-    (folder / _RULES_FILE).write_text(f"{wanted.merge_rules or local_rules(folder)}\n")
     if wanted.registries is not None:
         (folder / _REGISTRIES_FILE).write_text(json.dumps(asdict(wanted.registries)))
     if not _has_data(folder):
@@ -273,14 +259,6 @@ async def start_cluster(settings: "ClusterSettings") -> "DemoCluster":
         settings = replace(settings, kafka_port=None, web_port=None, registry_port=None)
 
 
-async def _wait_for_rules(cluster: "DemoCluster") -> None:
-    try:
-        await cluster.wait_for_rules()
-    except NodeError as error:
-        remedy = "name all regions in --regions, or start without the switch: --merge-rules 1"
-        raise NodeError(f"{error}. To go on, {remedy}") from error
-
-
 async def _run(folder: Path, topology: str, regions: Sequence[str], *, is_temporary: bool) -> None:
     from dwcp.demo.cluster import ClusterSettings  # noqa: PLC0415 - not to look only
 
@@ -312,7 +290,6 @@ async def _run(folder: Path, topology: str, regions: Sequence[str], *, is_tempor
         cluster = await start_cluster(settings)
         try:
             await cluster.wait_for_routes()
-            await _wait_for_rules(cluster)
             ready = [
                 {
                     "region": name,

@@ -163,7 +163,7 @@ async def resources(urls: dict[str, str], east: Client) -> None:
 async def main() -> None:
     """Start three regions, make all calls, and stop them."""
     with tempfile.TemporaryDirectory(prefix="dwcp-federation-") as folder:
-        config = {"state": {"merge_rules": 2, "merged_topic": True}, "link": {"members_only": True}}
+        config = {"link": {"members_only": True}}
         names = ("east", "west", "south")
         cluster = DemoCluster(ClusterSettings(names, Path(folder), node_config=config))
         try:

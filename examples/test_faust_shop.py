@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
-import pytest
 from aiokafka import AIOKafkaProducer
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 
@@ -20,12 +19,6 @@ from dwcp.testing import Region, Regions
 
 PRODUCTS = ("tea", "rice", "salt", "oil", "jam")
 KILLED_AT = 20  # orders of tea
-
-
-@pytest.fixture(scope="session")
-def dwcp_options() -> dict[str, Any]:
-    """The settings of `dwcp up`; with several test files, this belongs in conftest.py."""
-    return {"config": {"state": {"merge_rules": 2}}}
 
 
 async def call(url: str, body: Any = None) -> Any:

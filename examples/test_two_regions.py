@@ -1,18 +1,10 @@
 """A test as a service's own repository would have it: `pytest test_two_regions.py`."""
 
 import asyncio
-from typing import Any
 
 import aiohttp
-import pytest
 
 from dwcp.testing import Regions
-
-
-@pytest.fixture(scope="session")
-def dwcp_options() -> dict[str, Any]:
-    """The settings of `dwcp up`; with several test files, this belongs in conftest.py."""
-    return {"config": {"state": {"merge_rules": 2}}}
 
 
 def test_a_write_arrives_after_a_cut(dwcp_regions: Regions) -> None:

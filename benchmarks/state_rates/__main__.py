@@ -5,8 +5,8 @@
     python -m benchmarks.state_rates [--changes 30000] [--rounds 3] [--delays 200] [--json]
 
 `fleet`, which `make bench-state` runs, is the whole path through two regions: default settings,
-merge rules 2 and the merged topic, TLS over 100 Mbit/s and 25 ms each way, and confluent-kafka as
-the writer. It measures bursts of each shape, steady rates, writers over HTTP, and shared tables.
+TLS over 100 Mbit/s and 25 ms each way, and confluent-kafka as the writer. It measures bursts of
+each shape, steady rates, writers over HTTP, and shared tables.
 It exits with 1 if a region or its merged topic differs from what was written.
 
 `kinds` is one node without peers, with and without the merged topic, written by `StateProducer`.

@@ -5,8 +5,8 @@ One node on a real Kafka of its own, without peers. A producer in this process w
 what a user would write instead: the same documents by aiokafka alone, until they are durable;
 nobody applies them.
 
-A second node, on another Kafka, has `state.merged_topic` on and takes turns with the first. Its CPU
-time includes what it publishes after the clock has stopped.
+One node has `state.merged_topic` off. A second, on another Kafka, has it on and takes turns with
+the first. Its CPU time includes what it publishes after the clock has stopped.
 
 Then two linked regions: how long after a change is readable over HTTP in the remote one does a
 `read_committed` consumer there get it from `dwcp.merged`?
@@ -130,11 +130,8 @@ async def _run(kind: str, bootstrap: str, node: NodeProcess, count: int) -> dict
 async def measure_delays(count: int) -> dict[str, dict[str, float]]:
     """Time changes of one region in another, alone and beside a steady load."""
     with tempfile.TemporaryDirectory(prefix="dwcp-rates-") as folder:
-        config = {"state": {"merged_topic": True}}
         cluster = DemoCluster(
-            ClusterSettings(
-                [REGION, REMOTE], Path(folder), rate_bytes_per_s=None, node_config=config
-            )
+            ClusterSettings([REGION, REMOTE], Path(folder), rate_bytes_per_s=None)
         )
         try:
             await cluster.start()

@@ -1,7 +1,7 @@
 """What a query costs beside one read, and what two indexes add to a change.
 
-Each case is a lone node with its own Kafka, merge rules 2 and the merged topic. All get the same
-records, and take turns, because the machine's speed drifts. No snapshot falls into the run.
+Each case is a lone node with its own Kafka. All get the same records, and take turns,
+because the machine's speed drifts. No snapshot falls into the run.
 """
 
 import asyncio

@@ -157,9 +157,14 @@ async def two_regions(
 
 
 def state_config_of(commit: str | None) -> dict[str, Any]:
-    """Return the `state` settings that are measured, as far as a commit has them."""
-    state = {"merged_topic": True, "snapshot_interval_s": StateConfig().snapshot_interval_s}
-    if not (commit or "").startswith(BEFORE_RULES_2):
+    """Return the `state` settings that are measured; the demo's snapshots are more frequent."""
+    return defaults_for(commit) | {"snapshot_interval_s": StateConfig().snapshot_interval_s}
+
+
+def defaults_for(commit: str | None) -> dict[str, Any]:
+    """Return the `state` settings that give another commit today's defaults, if it can."""
+    state: dict[str, Any] = {"merged_topic": True} if commit else {}
+    if commit and not commit.startswith(BEFORE_RULES_2):
         state["merge_rules"] = 2
     return state
 

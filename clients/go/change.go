@@ -43,7 +43,7 @@ type Change struct {
 	Concurrent map[string]any   `json:"concurrent,omitempty"`
 
 	// TTL gives the entity a lifetime, which every later write renews; 0 leaves it as it is.
-	// A change may consist of a TTL alone. It needs merge rules 2.
+	// A change may consist of a TTL alone.
 	TTL time.Duration `json:"-"`
 }
 

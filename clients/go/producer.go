@@ -174,7 +174,6 @@ func (p *Producer) Region() string { return p.region }
 
 // Send writes changes in order and waits until they are durable or ctx ends. If one is invalid, none is sent.
 // After [ErrOutcomeUnknown] some may be stored, even later, and repeating an Add would count it twice.
-// Until the region follows merge rules 2, a change with a TTL becomes a dead letter.
 func (p *Producer) Send(ctx context.Context, changes ...Change) (Token, error) {
 	events := make([]event, len(changes))
 	for i, change := range changes {

@@ -6,7 +6,7 @@ config:
   peers: {us-east: "dwcp.us-east.example:7400"} # the Service dwcp-link there
   link: {members_only: true}
   gossip: {enabled: true}
-  state: {merged_topic: true, merge_rules: 2, partition_count: 12, keep_partition_count: true}
+  state: {partition_count: 12, keep_partition_count: true}
   # With three brokers or more, add `replication_factor: 3` to `state`.
 link:
   secret: dwcp-link

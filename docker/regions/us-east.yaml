@@ -4,7 +4,7 @@ data_dir: /data
 kafka: {bootstrap: "kafka-us-east:9092"}
 peers: {eu-west: "node-eu-west:7400", ap-south: "node-ap-south:7400"}
 gossip: {enabled: true}
-state: {merged_topic: true, merge_rules: 2, partition_count: 12, keep_partition_count: true}
+state: {partition_count: 12, keep_partition_count: true}
 link:
   members_only: true
   listen: "0.0.0.0:7400"

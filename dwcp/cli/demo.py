@@ -229,7 +229,7 @@ async def _cluster(folder: Path, options: dict[str, Any]) -> AsyncIterator[Any]:
         rate_bytes_per_s=mbit * 125_000 if mbit else None,
         partition_count=PARTITIONS,
         is_plain=options["plain"],
-        node_config={**config, "state": {"merge_rules": 2, **config.get("state", {})}},
+        node_config=config,
     )
     cluster = DemoCluster(settings)
     try:
@@ -237,7 +237,6 @@ async def _cluster(folder: Path, options: dict[str, Any]) -> AsyncIterator[Any]:
         with progress_console.status(f"starting {count} brokers and {count} nodes"):
             await cluster.start()
             await cluster.wait_for_routes()
-            await cluster.wait_for_rules()
         yield cluster
     finally:
         await cluster.stop()

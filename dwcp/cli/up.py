@@ -20,6 +20,14 @@ if TYPE_CHECKING:
 REGIONS = "eu-west,us-east"
 
 
+def _check_rules(_context: click.Context, _option: click.Parameter, rules: int | None) -> None:
+    if rules not in (None, 2):
+        raise click.BadParameter(
+            "leave it out: every new change follows merge rules 2, and stored entities read as "
+            "before. See docs/releases/0.9.0.md for the results that differ"
+        )
+
+
 @click.command(
     epilog="""\b
 Examples:
@@ -35,12 +43,7 @@ Examples:
     "--regions", default=REGIONS, show_default=True, help="Names of the regions, comma-separated."
 )
 @click.option("--topology", type=click.Choice(TOPOLOGIES), show_default=MESH, help=HELP)
-@click.option(
-    "--merge-rules",
-    type=click.IntRange(1, 2),
-    show_default="2 for new data, else as before",
-    help="2 switches existing data to merge rules 2, for good.",
-)
+@click.option("--merge-rules", type=int, hidden=True, expose_value=False, callback=_check_rules)
 @click.option(
     "--registry/--no-registry",
     default=None,
@@ -63,7 +66,6 @@ Examples:
 def up(
     regions: str,
     topology: str | None,
-    merge_rules: int | None,
     *,
     temporary: bool,
     as_json: bool,
@@ -80,7 +82,7 @@ def up(
     from dwcp.local import Wanted, find_local, local_folder, start_local
 
     names = parse_regions(regions)
-    wanted = Wanted(names, topology or MESH, merge_rules, _registries(names, **registry_options))
+    wanted = Wanted(names, topology or MESH, _registries(names, **registry_options))
     if temporary:
         _run_temporary(wanted, as_json=as_json)
         return
@@ -173,7 +175,7 @@ def _require_same(
     folder: Path, found: dict[str, Any], wanted: "Wanted", regions: str, topology: str | None
 ) -> None:
     """Refuse options that the running regions do not have."""
-    from dwcp.local import local_registries, local_rules
+    from dwcp.local import local_registries
 
     if {one["region"] for one in found["regions"]} != set(wanted.regions) and regions != REGIONS:
         running = ", ".join(one["region"] for one in found["regions"])
@@ -181,9 +183,6 @@ def _require_same(
     if topology not in (None, found.get("topology", MESH)):
         remedy = f"the regions run as a {found.get('topology', MESH)} already: `dwcp down` first"
         raise ConfigError("--topology", topology, remedy)
-    if wanted.merge_rules not in (None, local_rules(folder)):
-        remedy = f"the regions run with {local_rules(folder)} already: `dwcp down` first"
-        raise ConfigError("--merge-rules", wanted.merge_rules, remedy)
     if wanted.registries is not None and wanted.registries != local_registries(folder):
         used = ", ".join(filter(None, (one.get("registry") for one in found["regions"])))
         remedy = f"the regions run with {used or 'no registry'} already: `dwcp down` first"

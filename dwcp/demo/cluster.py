@@ -293,7 +293,7 @@ class DemoCluster:
             await self.wait_for_routes()
 
     async def wait_for_rules(self, timeout_s: float = 60.0) -> None:
-        """Wait until the merge rules of the settings are in force in all partitions.
+        """Wait until nodes of an earlier release, which agree first, follow their `merge_rules`.
 
         Raises:
             NodeError: They are not in time; with who is waited for.

@@ -7,7 +7,6 @@ pytest loads this module in every run, so the rest of DWCP is imported only when
 import asyncio
 import contextlib
 import threading
-import warnings
 from collections.abc import Coroutine, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
@@ -19,7 +18,6 @@ if TYPE_CHECKING:
 
 LINKED_S: Final = 120.0
 _POLL_S: Final = 0.1
-_RULES_OPTION: Final = '`"config": {"state": {"merge_rules": 2}}`'
 
 
 class _RegionFields(NamedTuple):
@@ -53,8 +51,7 @@ class Regions(Mapping[str, Region]):
     Args:
         folder: For data and logs.
         names: Of the regions.
-        config: Settings of every node, by section, such as `{"state": {"merge_rules": 2}}`.
-            `state.merged_topic` is on unless you turn it off.
+        config: Settings of every node, by section, such as `{"state": {"indexes": ["/host"]}}`.
         backend: `containers`, `embedded` or `auto`; default: DWCP_TEST_BACKEND, else `auto`.
         delay_ms: One-way delay of each link.
         node_count: Nodes in each region.
@@ -78,7 +75,6 @@ class Regions(Mapping[str, Region]):
         registry_urls: Mapping[str, str] | None = None,
     ) -> None:
         require_node_packages()
-        from dwcp.config.region import RULES_UNSET
         from dwcp.demo.cluster import ClusterSettings
         from dwcp.testing.containers import choose_backend
         from schemas.ids import check_region
@@ -87,12 +83,6 @@ class Regions(Mapping[str, Region]):
             raise ValueError(f"names = {names!r}: give a list of different names")
         config = config or {}
         registries = _registries(names, config, registry, registry_urls or {})
-        state = config.get("state", {})
-        if "merge_rules" not in state and state.get("enabled", True):
-            text = f"{RULES_UNSET}: add {_RULES_OPTION} to dwcp_options"
-            with warnings.catch_warnings():  # a suite that makes warnings errors must still run
-                warnings.simplefilter("always")
-                warnings.warn(text, stacklevel=2)
         self.folder = Path(folder).resolve()
         self.backend, self.backend_reason = choose_backend(backend)
         self._settings = ClusterSettings(
@@ -101,7 +91,7 @@ class Regions(Mapping[str, Region]):
             delay_ms,
             rate_bytes_per_s=None,
             node_count=node_count,
-            node_config={**config, "state": {"merged_topic": True, **state}},
+            node_config=config,
             registries=registries,
         )
         self._regions: dict[str, Region] = {}
@@ -123,7 +113,6 @@ class Regions(Mapping[str, Region]):
                 stack.callback(lambda: self._run(self._cluster.stop()))
                 self._run(self._cluster.start())
             self._run(self._wait_for_links())
-            self._run(self._cluster.wait_for_rules())
             self._cleanup = stack.pop_all()
         return self
 

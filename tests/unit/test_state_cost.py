@@ -36,14 +36,11 @@ def lines_run(work, *arguments):
     return count
 
 
-@pytest.mark.parametrize("rules", [1, 2])
 @pytest.mark.parametrize("name", [name for name in cases(1) if name != ARRAY_BATCH])
-def test_three_times_the_members_take_three_times_the_work(name, rules):
+def test_three_times_the_members_take_three_times_the_work(name):
     sized = [cases(size)[name] for size in SIZES]
     for route in (Regions.post, Regions.produce):
-        small, large = (
-            lines_run(route, Regions(rules, before), changes) for before, changes in sized
-        )
+        small, large = (lines_run(route, Regions(before), changes) for before, changes in sized)
 
         assert large < GROWTH_MAX * small, route
 
@@ -60,10 +57,9 @@ def test_discards_that_overtake_their_inserts_take_linear_work(rules):
     assert large < GROWTH_MAX * small
 
 
-@pytest.mark.parametrize("rules", [1, 2])
-def test_a_read_does_not_visit_removed_fields_again(rules):
+def test_a_read_does_not_visit_removed_fields_again():
     def work(size):
-        regions = churned(rules, size)
+        regions = churned(size)
         regions.read()
         regions.produce([{"patch": {"/map/m1": 2}}])
         return lines_run(regions.read)

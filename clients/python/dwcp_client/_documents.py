@@ -15,15 +15,6 @@ DOUBLE_OVERFLOW: Final = (1 << 1024) - (1 << 970)  # the least number that round
 _ABSENT: Final[Any] = object()
 _INTEGER_MAX: Final = 1 << 63  # a larger sum of fractions stays a float
 _INDEX: Final = re.compile(r"0|[1-9][0-9]{0,17}")
-_ELEMENT: Final = re.compile(r"[0-9]+|-")
-_FIELD_TYPES: Final = {
-    "set": "register",
-    "remove": "register",
-    "add": "counter",
-    "insert": "set",
-    "discard": "set",
-    "concurrent": "concurrent",
-}
 
 
 class Delta(NamedTuple):
@@ -35,7 +26,7 @@ class Delta(NamedTuple):
 
 
 class PlainEntity:
-    """Under merge rules 2: a JSON document, whose counters and sets outlast a put without them."""
+    """A JSON document, whose counters and sets outlast a put without them."""
 
     def __init__(self) -> None:
         self._document: Document | None = None
@@ -80,98 +71,6 @@ class PlainEntity:
         }
 
 
-class LayeredEntity:
-    """Under merge rules 1: fields lie over the document, and only registers end with it."""
-
-    def __init__(self) -> None:
-        self._document: Document | None = None
-        self._is_deleted = False
-        self._version = 0
-        self._fields: dict[tuple[Path, str], tuple[int, Delta]] = {}  # by path and type
-
-    @property
-    def is_unknown(self) -> bool:
-        """Whether it was never written."""
-        return self._document is None and not self._is_deleted and not self._fields
-
-    def read(self) -> Document | None:
-        """Return a copy of what readers see."""
-        if self._is_deleted or (self._document is None and not self._fields):
-            return None
-        document = copy.deepcopy(self._document or {})
-        for key in sorted(self._fields, key=lambda k: (self._fields[k][0], pointer(k[0]), k[1])):
-            _lay(document, self._fields[key][1])
-        return document
-
-    def put(self, document: Document | None) -> None:
-        """Write the document; None deletes it."""
-        self._document, self._is_deleted = document, document is None
-        self._fields = {key: field for key, field in self._fields.items() if key[1] != "register"}
-
-    def patch(self, deltas: Sequence[Delta]) -> None:
-        """Apply all deltas, or raise `DwcpError` and apply none."""
-        if (shown := self.read()) is not None:
-            deltas = self._translated(shown, deltas)
-        self._version += 1
-        for operation, path, given in deltas:
-            value = [given] if operation == "concurrent" else given
-            if operation == "add":
-                value = self._stored(path, "counter", 0) + given
-            elif operation in ("insert", "discard"):
-                value = _changed_set(self._stored(path, "set", []), operation, given)
-            field = Delta(operation, path, value)
-            self._fields[path, _FIELD_TYPES[operation]] = self._version, field
-
-    def _stored(self, path: Path, field_type: str, default: Any) -> Any:
-        field = self._fields.get((path, field_type))
-        return default if field is None else field[1].value
-
-    def _translated(self, shown: Document, deltas: Sequence[Delta]) -> list[Delta]:
-        """Write edited arrays whole, and start sets from the lists that are shown."""
-        arrays: set[Path] = set()
-        result: list[Delta] = []
-        seeded: set[Path] = set()
-        maps = _maps(deltas)
-        for delta in _in_order(deltas):
-            array = _array_on(shown, delta.path)
-            if array and array in maps and not _value_at(shown, array):
-                _lay(shown, Delta("set", array, {}))
-            elif array and (
-                delta.operation != "remove" or _ELEMENT.fullmatch(delta.path[len(array)])
-            ):
-                arrays.add(array)
-                _edit(shown, delta)
-                continue
-            if delta.path not in seeded:
-                seeded.add(delta.path)
-                result += self._seeding(shown, delta)
-            result.append(delta)
-            try:
-                (_lay if delta.operation in ("set", "remove") else _edit)(shown, delta)
-            except DwcpError:  # the type that was written last shows
-                continue
-        result = [one for one in result if arrays.isdisjoint(_with_parents(one.path))]
-        return result + [Delta("set", array, _value_at(shown, array)) for array in arrays]
-
-    def _seeding(self, shown: Document, delta: Delta) -> list[Delta]:
-        operation, path, _ = delta
-        current = _value_at(shown, path)
-        is_plain = _is_number(current) and current not in (0, self._stored(path, "counter", 0))
-        if operation == "add" and is_plain:
-            raise _conflict(
-                path,
-                f"it holds the plain number {current}, which merge rules 1 do not add to; "
-                "start a counter at 0, or use merge_rules=2",
-            )
-        if operation not in ("insert", "discard"):
-            return []
-        if current is not _ABSENT and not isinstance(current, list):
-            return []
-        stored = self._stored(path, "set", [])
-        members = [] if current is _ABSENT else current
-        return [Delta("discard", path, stored), Delta("insert", path, members)]
-
-
 def pointer(path: Path) -> str:
     """Return the JSON Pointer of a path."""
     return "".join("/" + name.replace("~", "~0").replace("/", "~1") for name in path)
@@ -209,14 +108,6 @@ def _in_order(deltas: Sequence[Delta]) -> list[Delta]:
 
 def _with_parents(path: Path) -> list[Path]:
     return [path[:depth] for depth in range(1, len(path) + 1)]
-
-
-def _maps(deltas: Iterable[Delta]) -> set[Path]:
-    """Return the paths that get a named member; an empty array there stands for an object."""
-    paths = (
-        p for delta in deltas if delta.operation != "remove" for p in _with_parents(delta.path)
-    )
-    return {path[:-1] for path in paths if not _ELEMENT.fullmatch(path[-1])}
 
 
 def _is_number(value: Any) -> bool:

@@ -5,11 +5,11 @@ import contextlib
 import copy
 import re
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 
-from ._documents import Delta, LayeredEntity, PlainEntity
+from ._documents import Delta, PlainEntity
 from ._values import Document, DwcpError, invalid
 
 _AHEAD_S_MAX: Final = 0.5
@@ -43,10 +43,9 @@ def event_time_s(event_time: object, deltas: Sequence[Delta], now_s: float) -> f
 class OrderedEntity:
     """Applies its writes anew when one arrives for an earlier event."""
 
-    def __init__(self, new_entity: Callable[[], LayeredEntity | PlainEntity]) -> None:
-        self._new_entity = new_entity
+    def __init__(self) -> None:
         self._writes: list[_Write] = []
-        self.current = new_entity()
+        self.current = PlainEntity()
 
     def is_late(self, time_s: float | None) -> bool:
         """Tell whether a write has a later event than this one."""
@@ -74,7 +73,7 @@ class OrderedEntity:
         write = _Write(latest_s if time_s is None else time_s, document, deltas)
         if self.is_late(time_s):
             bisect.insort(self._writes, write, key=lambda one: one.time_s)
-            self.current = self._new_entity()
+            self.current = PlainEntity()
             for one in self._writes:
                 with contextlib.suppress(DwcpError):
                     self._apply(one)

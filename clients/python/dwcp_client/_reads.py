@@ -151,8 +151,8 @@ class Reads:
             where: As in `query`. An entity that stops matching comes without a document, and so
                 may one that never matched.
             start: `"start"` for all entities first, `"now"`, or the `position` of an earlier watch
-                of this filter. Entities then have a `version` and a `position`. It needs
-                `state.merged_topic`. With None, the watch begins now and cannot be resumed.
+                of this filter. Entities then have a `version` and a `position`. It reads
+                `dwcp.merged`. With None, the watch begins now and cannot be resumed.
             on_progress: With `start`, called at once and about every 15 s. Keep its position too:
                 that of the last entity expires if no other follows for long.
 
@@ -179,7 +179,7 @@ class Reads:
         where: Mapping[str, Any] | None = None,
         keep_unheard: bool = False,
     ) -> AsyncIterator[LiveTable]:
-        """Keep the result of a query up to date. It needs `state.merged_topic`.
+        """Keep the result of a query up to date. It reads the topic `dwcp.merged`.
 
         A broken watch is resumed, at another node if there is one. Nothing is yielded meanwhile, so
         ask the result's `is_current` before you act on it.

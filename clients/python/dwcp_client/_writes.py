@@ -18,7 +18,7 @@ class WriteOptions(TypedDict, total=False):
 
     Attributes:
         ttl_s: Gives the entity a lifetime in seconds, which every later write renews; `math.inf`
-            removes it. Needs merge rules 2.
+            removes it.
         if_absent: Write only if the entity does not exist, was deleted, or has expired.
         if_match: Write only if the entity still has this `etag` or `content_etag`; with `"*"`, if
             it exists.
@@ -142,8 +142,7 @@ class Writes(abc.ABC):
 
         Raises:
             DwcpError: As `put`. `Conflict`: the change does not fit the document, as when an
-                array lacks the element. `EntityDeleted`: put the entity first. Under merge rules 1,
-                a deleted entity raises nothing and stays deleted.
+                array lacks the element. `EntityDeleted`: put the entity first.
 
         Example:
             await dwcp.patch("vm-17", {"/power": "on"}, add={"/starts": 1})
@@ -183,8 +182,7 @@ class Writes(abc.ABC):
             A consistency token, as `put` does.
 
         Raises:
-            DwcpError: As `patch`. Under merge rules 1, `Conflict` if a put or patch has set the
-                field to a number other than 0.
+            DwcpError: As `patch`.
         """
         return await self._write({"entity": entity, "add": dict(amounts)}, token, options)
 
@@ -273,7 +271,7 @@ class Writes(abc.ABC):
 
         Args:
             entity: Its id.
-            ttl_s: The lifetime in seconds, from now. Needs merge rules 2.
+            ttl_s: The lifetime in seconds, from now.
             token: As in `put`.
 
         Returns:

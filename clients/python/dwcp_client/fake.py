@@ -12,7 +12,7 @@ from dataclasses import replace
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Self
 
-from dwcp_client._documents import DOUBLE_OVERFLOW, Delta, LayeredEntity, PlainEntity, has_value
+from dwcp_client._documents import DOUBLE_OVERFLOW, Delta, has_value
 from dwcp_client._event_order import OrderedEntity, event_time_s
 from dwcp_client._reads import filter_params
 from dwcp_client._tables import Confirmation, LiveTable, Table
@@ -22,6 +22,7 @@ from dwcp_client._writes import Writes
 _ENTITY_ID_BYTES_MAX: Final = 1_024
 _DEPTH_MAX: Final = 100
 _AMOUNT_MAX: Final = 1 << 53
+_MERGE_RULES: Final = 2
 _TTL_S_MAX: Final = 10 * 365 * 86_400
 _KEY_WINDOW_S: Final = 600
 _CHANGES_MAX: Final = 1_000
@@ -48,23 +49,25 @@ class FakeClient(Writes):
     stale, and have no older `versions`.
 
     Args:
-        merge_rules: Your nodes' `state.merge_rules`.
+        merge_rules: Only 2 is accepted, as by nodes. You can leave it out.
 
     Attributes:
         state: Each `Entity` by id, deleted ones too.
 
     Example:
-        dwcp = FakeClient(merge_rules=2)
+        dwcp = FakeClient()
         await dwcp.put("vm-17", {"starts": 5})
         await dwcp.add("vm-17", {"/starts": 1})
         assert (await dwcp.get("vm-17")).document == {"starts": 6}
     """
 
-    def __init__(self, *, merge_rules: int = 1) -> None:
-        if merge_rules not in (1, 2):
-            raise ValueError(f"merge_rules = {merge_rules!r}: give 1 or 2")
+    def __init__(self, *, merge_rules: int = 2) -> None:
+        if merge_rules != _MERGE_RULES:
+            raise ValueError(
+                f"merge_rules = {merge_rules!r}: remove it, because nodes write only under merge "
+                "rules 2. See docs/releases/0.9.0.md for the results that differ"
+            )
         self.state: dict[str, Entity] = {}
-        self._new_entity = LayeredEntity if merge_rules == 1 else PlainEntity
         self._entities: dict[str, OrderedEntity] = {}
         self._changes: list[Entity] = []
         self._changed = asyncio.Event()
@@ -252,7 +255,7 @@ class FakeClient(Writes):
     def _copy_for(self, changes: list[Document]) -> "FakeClient":
         """Return a client on which changes can be tried, with a copy of their entities."""
         ids = {change["entity"] for change in changes}
-        trial = FakeClient(merge_rules=1 if self._new_entity is LayeredEntity else 2)
+        trial = FakeClient()
         trial._now_s = self._now_s
         trial._entities = {
             name: copy.deepcopy(self._entities[name]) for name in ids & self._entities.keys()
@@ -301,8 +304,8 @@ class FakeClient(Writes):
             raise invalid("document", document, "give a JSON object")
         if not isinstance(_as_sent("type", change.get("type", "")), str):
             raise invalid("type", change["type"], "give a string")
-        if "ttl_s" in change and (self._new_entity is LayeredEntity or document is None):
-            raise invalid("ttl_s", ttl_s, "it needs merge rules 2, and a write that is no delete")
+        if "ttl_s" in change and document is None:
+            raise invalid("ttl_s", ttl_s, "it needs a write that is no delete")
         if ttl_s is not None and (type(ttl_s) not in (int, float) or not 0 < ttl_s <= _TTL_S_MAX):
             raise invalid("ttl_s", ttl_s, f"give more than 0 and at most {_TTL_S_MAX:,} seconds")
         self._event_time_s(change, _deltas_of(change))
@@ -320,7 +323,7 @@ class FakeClient(Writes):
     def _apply(
         self, entity: str, change: dict[str, Any], deltas: Sequence[Delta], time_s: float | None
     ) -> None:
-        stored = self._entities.setdefault(entity, OrderedEntity(self._new_entity))
+        stored = self._entities.setdefault(entity, OrderedEntity())
         is_late = stored.is_late(time_s)
         if "document" in change:
             if not is_late and (change["document"] is None or self._has_expired(entity)):

@@ -15,7 +15,7 @@ mirrorMaker:
 
 # Node settings, on top of MirrorMaker's file if there is one. @POD@ stands for the pod's name.
 # The chart provides `node`, `data_dir`, and the addresses and tokens of `web`.
-# For shared state, add `state: {merge_rules: 2, merged_topic: true}`, as ../region.yaml does.
+# ../region.yaml is an example for shared state.
 config: {}
 # Further arguments, such as --region=B=us-east.
 extraArgs: []

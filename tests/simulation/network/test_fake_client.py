@@ -11,12 +11,19 @@ from dwcp_client import Client, DwcpError, FakeClient
 from tests.harness.random_changes import any_change, any_value
 
 
-@pytest.fixture(params=[1, 2])
-async def clients(request, node):
-    for partition in node.manager.active.values() if request.param == 2 else ():
-        await partition.amender.switch()
+@pytest.fixture
+async def clients(node):
     async with Client(node.url) as real:
-        yield real, FakeClient(merge_rules=request.param)
+        yield real, FakeClient()
+
+
+async def test_it_accepts_merge_rules_2_and_refuses_1():
+    for fake in (FakeClient(), FakeClient(merge_rules=2)):
+        await fake.add("vm", {"/n": 2})
+        await fake.put("vm", {"n": 50})
+        assert (await fake.get("vm")).document == {"n": 50}
+    with pytest.raises(ValueError, match=r"remove it.*0\.9\.0"):
+        FakeClient(merge_rules=1)
 
 
 def any_calls(dice):
@@ -45,7 +52,7 @@ async def outcome(client, entity, method, arguments, options):
     return refusal, found and (found.type, json.dumps(found.document, sort_keys=True))
 
 
-@pytest.mark.long_except("1-0")
+@pytest.mark.long_except("0")
 @pytest.mark.parametrize("seed", range(2))
 async def test_random_calls_have_the_same_results(clients, seed):
     dice = random.Random(seed)

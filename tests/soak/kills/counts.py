@@ -6,7 +6,7 @@ the end the counter has to equal the number of members, and both all that was ac
 Other entities are put and deleted meanwhile. Stock consumers follow `dwcp.merged` in each region,
 at both isolation levels: their tables have to equal what HTTP shows there.
 
-Under merge rules 2, `SequentialWrites` runs too, and every document of its entities is judged.
+`SequentialWrites` runs too, and every document of its entities is judged.
 """
 
 import asyncio
@@ -67,10 +67,9 @@ class Tally:
     read_ms: list[float] = field(default_factory=list)
 
 
-def node_config(merge_rules: int = 2) -> dict[str, Any]:
+def node_config() -> dict[str, Any]:
     """Return the settings that `run` needs."""
-    state = {"merged_topic": True, "merge_rules": merge_rules, "indexes": INDEXES}
-    return {"web": {"diff_mib": 0}, "state": state}
+    return {"web": {"diff_mib": 0}, "state": {"indexes": INDEXES}}
 
 
 async def write(
@@ -185,7 +184,6 @@ async def run(
     faults: int | Sequence[Strike],
     seed: int,
     before_s: float = CALM_S,
-    merge_rules: int = 2,
 ) -> dict[str, Any]:
     """Strike regions with `node_config`, heal, and compare until all is well or the time is over.
 
@@ -194,9 +192,7 @@ async def run(
     tally, stop = Tally(), asyncio.Event()
     load = SequentialWrites(StockEndpoints(cluster), cluster.regions, seed, PACE_S)
     async with load, following(cluster, load) as tables:
-        if merge_rules == 2:
-            await cluster.wait_for_rules()
-            load.start_writing(map(load.add_writer, [*cluster.regions] * WRITERS))
+        load.start_writing(map(load.add_writer, [*cluster.regions] * WRITERS))
         urls, victims = list(cluster.urls.values()), Victims(cluster, seed)
         calm_s = time.monotonic() + before_s
         writers = [
@@ -249,9 +245,8 @@ async def run(
 @click.option("--kills", type=click.IntRange(0), default=20, help="How many faults.")
 @click.option("--seed", type=click.IntRange(0), default=1, help="The same seed, the same faults.")
 @click.option("--topology", type=click.Choice(TOPOLOGIES), default=MESH)
-@click.option("--merge-rules", type=click.IntRange(1, 2), default=2)
 @json_option
-def main(*, kills: int, seed: int, topology: str, merge_rules: int, as_json: bool) -> None:
+def main(*, kills: int, seed: int, topology: str, as_json: bool) -> None:
     """Count in three regions under kills and cuts: all that was acknowledged, and none twice."""
     with (
         tempfile.TemporaryDirectory(prefix="dwcp-counts-") as folder,
@@ -259,12 +254,12 @@ def main(*, kills: int, seed: int, topology: str, merge_rules: int, as_json: boo
             Path(folder).resolve(),
             REGIONS,
             make_link=lambda port: FaultyLink("127.0.0.1", port, delay_ms=40.0),
-            node_config=node_config(merge_rules),
+            node_config=node_config(),
             topology=topology,
             gossip=topology != MESH,
         ) as cluster,
     ):
-        report = asyncio.run(run(cluster, kills, seed, merge_rules=merge_rules))
+        report = asyncio.run(run(cluster, kills, seed))
     for name, value in report.items():
         console.print(f"{name}: {value}")
     if as_json:

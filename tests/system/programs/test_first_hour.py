@@ -195,33 +195,6 @@ def test_new_local_regions_follow_merge_rules_2(stranger, regions):
     assert "\ndwcp_merge_rules 2.0\n" in stranger.types(f"curl -s {regions[0]['url']}/metrics")
 
 
-@LONG
-def test_local_regions_switch_to_merge_rules_2(stranger, tmp_path):
-    """The last step of docs/upgrading.md, on regions of its own."""
-
-    def types(command):
-        return stranger.types(f"XDG_DATA_HOME={tmp_path} dwcp {command}")
-
-    def adds_and_puts(entity):
-        types(f"state add {entity} /stock=-2")
-        types(f"""state put {entity} '{{"stock": 50}}'""")
-
-    def stock_of(entity):
-        return json.loads(types(f"state get {entity} --json"))["document"]["stock"]
-
-    try:
-        types("up --regions eu-west --merge-rules 1")
-        adds_and_puts("tea")
-        types("down")
-        types("up --regions eu-west --merge-rules 2")
-        wait_until(lambda: "merge rules: 2" in types("status"), 60, "the switch")
-        adds_and_puts("rice")
-
-        assert (stock_of("tea"), stock_of("rice")) == (-2, 50)
-    finally:
-        types("down")
-
-
 def test_the_readme_s_faust_agent_prints_a_write_of_the_other_region(stranger, regions):
     text = with_addresses(ROOT / "README.md", regions)
     folder = stranger.home / "inventory"

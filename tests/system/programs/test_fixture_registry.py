@@ -21,7 +21,6 @@ from tests.harness.canned_node import CannedNode
 from tests.harness.installing import install_wheel
 from tests.harness.waiting import is_gone
 
-RULES = {"state": {"merge_rules": 2}}
 NOBODY = f"http://{local_address(free_port())}"
 SERVICE_TEST = """
 import pytest
@@ -57,7 +56,7 @@ def test_each_region_gets_its_own_registry_before_its_node_starts(tmp_path, monk
     monkeypatch.setattr(NodeProcess, "start", start_node)
     monkeypatch.setattr(KafkaBroker, "start", AsyncMock(return_value=None))
     monkeypatch.setattr(Regions, "_wait_for_links", AsyncMock())
-    options = {"config": {"state": {"merge_rules": 1}}, "backend": "embedded", "registry": True}
+    options = {"backend": "embedded", "registry": True}
     with (
         CannedNode(200, b"[]") as given,
         given.answering(),
@@ -77,7 +76,7 @@ def test_stock_avro_clients_work_also_beside_containers(tmp_path, broker_pool, m
     monkeypatch.setattr(containers, "choose_backend", lambda _: (containers.CONTAINERS, ""))
     monkeypatch.setattr(containers, "ContainerBroker", broker_pool.lend)
 
-    with Regions(tmp_path, ["east"], config=RULES, registry=True) as regions:
+    with Regions(tmp_path, ["east"], registry=True) as regions:
         east = regions["east"]
         pid = regions._cluster.regions["east"].registry.process.pid
         stock_avro.put("east", east.bootstrap, east.registry, "vm-1", '{"n":1}')
@@ -119,7 +118,7 @@ def test_a_service_gets_a_registry_in_each_region_from_the_wheel(tmp_path):
 def test_wrong_options_are_refused_before_anything_starts(tmp_path, options, message):
     with (
         pytest.raises(ConfigError, match=message) as refusal,
-        Regions(tmp_path, backend="embedded", **{"config": RULES} | options),
+        Regions(tmp_path, backend="embedded", **options),
     ):
         pass
 

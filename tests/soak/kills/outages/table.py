@@ -99,15 +99,13 @@ async def run(folder, plan, say=print):
         return ThreeBrokers(region.folder / "kafka", settings=KAFKA_SETTINGS, has_controller=True)
 
     raise_file_limit(8 * plan.hosts + 1_024)
-    state = {"merge_rules": 2, "merged_topic": True}
-    state["snapshot_interval_s"] = StateConfig().snapshot_interval_s  # the demo's is shorter
+    state = {"snapshot_interval_s": StateConfig().snapshot_interval_s}  # the demo's is shorter
     cluster = Regions(
         folder, (REGION, PEER), make_broker=make_broker, node_count=2, node_config={"state": state}
     )
     del cluster.regions[PEER].nodes[1:]
     say(f"{time.strftime('%X')} starting in {folder}")
     with running(cluster):
-        await cluster.wait_for_rules()
         return await Table(cluster.regions[REGION], cluster.regions[PEER], plan, say).play()
 
 
