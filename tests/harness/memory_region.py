@@ -19,10 +19,10 @@ def wall_ms():
     return time.time_ns() // 1_000_000
 
 
-def new_cluster(partition_count=PARTITION_COUNT, *, limits=None, clock=wall_ms):
-    """Return a Kafka with a node's topics; `limits` has the largest record of some of them."""
+def new_cluster(partition_count=PARTITION_COUNT, *, limits=None, clock=wall_ms, is_switched=True):
+    """Return a Kafka with a node's topics; see `create_own_topics`."""
     cluster = MemoryCluster(clock)
-    create_own_topics(cluster, partition_count, limits)
+    create_own_topics(cluster, partition_count, limits, is_switched=is_switched)
     return cluster
 
 

@@ -19,7 +19,7 @@ REDIALS_S = 20
 
 
 def new_world():
-    settings = LEAN | {"state": {"partition_count": 2, "merge_rules": 2}, "mirror": ON}
+    settings = LEAN | {"state": {"partition_count": 2}, "mirror": ON}
     return World(["east", "west"], settings=settings, rare=Timers.BESIDE_STATE)
 
 

@@ -22,7 +22,7 @@ async def region(tmp_path):
     web = {f"{name}_token": {"file": tmp_path / name} for name in ("read", "write")}
     settings = LEAN | {
         "web": web,
-        "state": {"partition_count": 2, "merged_topic": True},
+        "state": {"partition_count": 2},
         "mirror": {"enabled": True},
         "consensus": {"enabled": True, "groups": 1},
     }

@@ -16,7 +16,7 @@ CHECKED_S = 65
 
 @pytest.fixture
 async def east():
-    settings = {"forecast": OFF, "placement": OFF, "mirror": OFF, "state": {"merged_topic": True}}
+    settings = {"forecast": OFF, "placement": OFF, "mirror": OFF}
     async with World(["east"], settings=settings, rare=Timers.ALL) as world:
         yield world["east"]
 

@@ -20,7 +20,7 @@ from tests.harness.simulated.nodes.kafka import Outage
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
 
 TTL_S = 30
-STATE = {"partition_count": 1, "merge_rules": 2, "merged_topic": True, "snapshot_interval_s": 5}
+STATE = {"partition_count": 1, "snapshot_interval_s": 5}
 LOG = (topics.STATE, 0)
 
 

@@ -13,7 +13,7 @@ MARGIN_S = 5
 SESSION_TIMEOUT_S = 6
 ELECTION_S = 12  # until Kafka has replaced a dead broker, and a stock transaction succeeds
 SETTINGS = {
-    "state": {"partition_count": 2, "merge_rules": 2, "merged_topic": True},
+    "state": {"partition_count": 2},
     "forecast": OFF,
     "placement": OFF,
 }

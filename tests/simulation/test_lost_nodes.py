@@ -24,7 +24,7 @@ KEYED = {"Idempotency-Key": "once"}
 
 @pytest.fixture
 async def east():
-    settings = LEAN | {"state": {"partition_count": 2, "merge_rules": 2, "indexes": ["/on"]}}
+    settings = LEAN | {"state": {"partition_count": 2, "indexes": ["/on"]}}
     async with World(["east"], node_count=2, settings=settings, rare=Timers.BESIDE_STATE) as world:
         await world.start()
         await pause_s(2)

@@ -41,7 +41,7 @@ async def test_a_node_that_may_not_write_its_samples_warns_and_stays_healthy():
             raise DENIED
         return await allowed(log, topic, *arguments, **options)
 
-    state = {"state": {"partition_count": 2, "merge_rules": 2}}
+    state = {"state": {"partition_count": 2}}
     async with World(["east", "west"], settings=LEAN | state) as world:
         with patch.object(MemoryLog, "append", append):
             await world.start()

@@ -26,7 +26,7 @@ DOCUMENTS = {
 
 @pytest.fixture
 async def east():
-    settings = LEAN | {"state": {"partition_count": 2, "merge_rules": 2}}
+    settings = LEAN | {"state": {"partition_count": 2}}
     async with World(["east"], settings=settings, rare=Timers.BESIDE_STATE) as world:
         await world.start()
         await pause_s(2)

@@ -185,7 +185,7 @@ async def test_an_account_that_may_only_read_publishes_registered_schemas(denial
 
 
 async def test_karapace_s_denial_names_the_schema_that_the_merged_topic_needs():
-    settings = {"state": {"merged_topic": True, "merged_framing": "confluent"}}
+    settings = {"state": {"merged_framing": "confluent"}}
     async with sites("east", settings=settings) as (site,):
         site.registry.is_read_only, site.registry.denial = True, Denial.KARAPACE
         await site.region.start()

@@ -46,7 +46,7 @@ class Site:
         self.log = self.region.open_log()
 
     async def start(self, url=None):
-        state = {"partition_count": 1, "merged_topic": True, "merged_framing": "confluent"}
+        state = {"partition_count": 1, "merged_framing": "confluent"}
         self.region.configure(state=state | {"schema_registry": {"url": url or self.registry.url}})
         await self.region.start()
         await asyncio.sleep(1)

@@ -23,7 +23,7 @@ COMMIT_S = 4  # Faust commits within that
 
 @contextlib.asynccontextmanager
 async def running(*regions, **state):
-    state = {"partition_count": COUNT, "merged_topic": True, "merge_rules": 2} | state
+    state = {"partition_count": COUNT} | state
     async with World(regions, settings=LEAN | {"state": state}, rare=Timers.BESIDE_STATE) as world:
         await world.start()
         owned = [part for region in world for part in region.node.manager.active.values()]

@@ -14,7 +14,7 @@ from tests.harness.simulated.nodes.world import LEAN, World
 from tests.harness.waiting import pause_s
 from tests.harness.web_node import ON, encrypted
 
-SMALL = LEAN | {"state": {"partition_count": 2, "merge_rules": 2}}
+SMALL = LEAN | {"state": {"partition_count": 2}}
 
 
 def causes(node):

@@ -8,7 +8,7 @@ from dwcp_client import DwcpError
 from streams.state.crdt.partition import PartitionState
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
 
-SETTINGS = {**LEAN, "mirror": {"enabled": True}, "state": {"merge_rules": 2}}
+SETTINGS = {**LEAN, "mirror": {"enabled": True}}
 FIRST_ENTRY = {"entries": [{"index": 1, "term": 1, "data": "aGk="}], "failover": True}
 
 

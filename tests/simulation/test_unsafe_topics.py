@@ -10,7 +10,7 @@ from connectors.memory import MemoryLog
 from streams import topics
 from tests.harness.simulated.nodes.world import OFF, Timers, World
 
-SETTINGS = {"forecast": OFF, "placement": OFF, "state": {"merged_topic": True}}
+SETTINGS = {"forecast": OFF, "placement": OFF}
 KAFKA_DEFAULTS = {"retention.bytes": "-1", "delete.retention.ms": "86400000"}
 SMALL_DEFAULTS = {"retention.bytes": "1048576", "delete.retention.ms": "1000"}
 CHECKED_S = 65

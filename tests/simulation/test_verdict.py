@@ -22,7 +22,7 @@ NOTICED_S = 40
 
 
 def new_world(names=("east", "west"), **settings):
-    state = {"partition_count": 2, "merge_rules": 2}
+    state = {"partition_count": 2}
     return World(names, settings=LEAN | {"state": state} | settings, rare=Timers.BESIDE_STATE)
 
 
@@ -214,7 +214,7 @@ async def test_a_first_copy_is_a_warning_but_a_later_backlog_is_not():
     "kinds", [{"peer_behind", "state_too_old"}, {"log_too_old", "topic_too_old"}], ids=min
 )
 async def test_a_new_region_that_gets_state_or_a_log_slowly_is_a_warning_at_both_ends(kinds):
-    async with new_world(mirror=ON, state={"partition_count": 1, "merge_rules": 2}) as world:
+    async with new_world(mirror=ON, state={"partition_count": 1}) as world:
         east, west = world
         east.configure(link={"pacing_mbit_s": 2})
         await world.start("east")

@@ -64,7 +64,7 @@ class JsonDocument:
     def _put(self, document):
         kept = set()
         for names in sorted(self.typed) if document is not None else ():
-            if not _mentions(document, names):
+            if not mentions(document, names):
                 kept.add(names)
         for names in kept:
             source, target = self.value, document
@@ -103,7 +103,7 @@ class JsonDocument:
             self.typed = {other for other in self.typed if other[: len(names)] != names}
 
 
-def _mentions(document, names):
+def mentions(document, names):
     for name in names:
         if not isinstance(document, dict):
             return True
@@ -136,10 +136,10 @@ def _new_value(operation, current, value):
         return int(total) if total.denominator == 1 else float(total)
     if not isinstance(current, list | None):
         raise RefusedError
-    members = {_text(member) for member in current or ()}
-    (members.add if operation == "insert" else members.discard)(_text(value))
+    members = {member_text(member) for member in current or ()}
+    (members.add if operation == "insert" else members.discard)(member_text(value))
     return [json.loads(member) for member in sorted(members)]
 
 
-def _text(value):
+def member_text(value):
     return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False)

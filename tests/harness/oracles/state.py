@@ -1,48 +1,12 @@
-"""What every region has to hold, worked out without any of our code.
+"""The ledger: what was written where, as plain values, and what every region has to hold."""
 
-The ledger keeps what was written where, as plain values. The replay sorts the writes and does them
-one after the other: that is all that last-writer-wins means.
-"""
-
-import copy
-import json
 import math
-from collections.abc import Iterable, Mapping
+from collections import defaultdict
+from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Any, Literal, NamedTuple
+from typing import Any
 
-Vector = Mapping[str, int]
-NEVER_PUT = object()
-
-
-class Merging(NamedTuple):
-    """One write of a field to which every region contributes; `value` is a number or JSON text."""
-
-    path: tuple[str, ...]
-    operation: str
-    value: Any
-
-
-class Write(NamedTuple):
-    """One accepted change; sorts by what decides between two of them."""
-
-    stamp: int
-    region: str
-    offset: int
-    change_index: int
-    entity: str
-    type: str
-    operation: Literal["put", "patch", "delete"]
-    document: dict[str, Any] | None
-    fields: dict[tuple[str, ...], tuple[bool, Any]]  # by path: (is it removed, value)
-    merging: tuple[Merging, ...]
-    seen: Vector  # what its writer had seen; without its own region: all of that
-
-    def has_seen(self, other: "Write") -> bool:
-        """Tell whether this write's writer had seen the other one."""
-        if other.region == self.region and self.region not in self.seen:
-            return other[2:4] < self[2:4]
-        return other.offset < self.seen.get(other.region, 0)
+from tests.harness.oracles.merging import Vector, Write, replay
 
 
 @dataclass(slots=True)
@@ -50,8 +14,9 @@ class Entry:
     """What one committed record of an origin's log has to do.
 
     Attributes:
-        writes: Accepted changes.
+        writes: Its changes that are applied, or its amendment.
         refusals: Reason of the dead letter by index of the change; -1 is the whole record.
+        conflicts: Indexes of the changes that do not fit their `plain` document.
         time_ms: When its Kafka appended it.
         is_shipped: Links carry it; else only its own region ever sees it.
     """
@@ -59,6 +24,7 @@ class Entry:
     offset: int
     writes: list[Write] = field(default_factory=list)
     refusals: dict[int, str] = field(default_factory=dict)
+    conflicts: set[int] = field(default_factory=set)
     is_shipped: bool = True
     time_ms: int = 0
 
@@ -75,6 +41,10 @@ class Ledger:
         strays: Offsets of records that do not belong in a region's replica topic, by
             (region, partition).
         undecided: Offsets of records of a newer schema that no operator has skipped yet, likewise.
+        undone: Offset and index of the changes that an amendment undoes, likewise.
+        switched: The logs that have a switch to merge rules 2, likewise.
+        plain: For each entity that only one region writes: that region, and the offset of each
+            write with the plain JSON document after it.
     """
 
     def __init__(self, regions: Iterable[str], partition_count: int) -> None:
@@ -85,6 +55,10 @@ class Ledger:
         self.shipped: dict[tuple[str, int], list[Entry]] = {place: [] for place in places}
         self.strays: dict[tuple[str, int], set[int]] = {place: set() for place in places}
         self.undecided: dict[tuple[str, int], set[int]] = {place: set() for place in places}
+        self.undone: dict[tuple[str, int], set[tuple[int, int]]] = {p: set() for p in places}
+        self.switched: set[tuple[str, int]] = set()
+        self.plain: dict[str, tuple[str, list[tuple[int, Any]]]] = {}
+        self._replayed: dict[tuple[int, ...], dict[str, str]] = {}
 
     def add(self, origin: str, partition: int, entry: Entry) -> None:
         """Note a record at the end of an origin's log."""
@@ -118,93 +92,21 @@ class Ledger:
 
     def documents(self, partition: int, vector: Vector) -> dict[str, str]:
         """Return what readers have to see when everything below `vector` is applied."""
-        writes = [
-            write
-            for origin in self.regions
-            for entry in self.entries[origin, partition]
-            if entry.offset < vector.get(origin, 0)
-            for write in entry.writes
-        ]
-        return replay(writes)
+        by_entity = defaultdict(list)
+        for origin in self.regions:
+            for entry in self.entries[origin, partition]:
+                for write in entry.writes if entry.offset < vector.get(origin, 0) else ():
+                    by_entity[write.entity].append(write)
+        documents = {}
+        for writes in by_entity.values():
+            key = tuple(map(id, writes))
+            if key not in self._replayed:
+                self._replayed[key] = replay(writes)
+            documents |= self._replayed[key]
+        return documents
 
-
-TYPES = {"add": "counter", "insert": "set", "discard": "set", "concurrent": "concurrent"}
-
-
-class _Entity:
-    """A document, and the fields written over it since, by the order in which they are laid."""
-
-    def __init__(self) -> None:
-        self.type = ""
-        self.document: Any = NEVER_PUT
-        self.fields: dict[tuple[str, ...], tuple[int, bool, Any]] = {}
-        self.merging: list[tuple[Write, int, Merging]] = []
-        self.count = 0
-
-    def do(self, write: Write) -> None:
-        self.count += 1
-        self.type = write.type or self.type
-        self.merging += [(write, self.count, one) for one in write.merging]
-        if write.operation != "patch":
-            self.document = write.document
-            self.fields = {}
-            return
-        for path, (is_removed, value) in write.fields.items():
-            self.fields[path] = (self.count, is_removed, value)
-
-    def laid(self) -> list[tuple[int, tuple[str, ...], str, bool, Any]]:
-        """Return all fields: when they were written last, where, as what, and their value."""
-        found = [(at, path, "register", *rest) for path, (at, *rest) in self.fields.items()]
-        for path, kind in {(one.path, TYPES[one.operation]) for _, _, one in self.merging}:
-            writes = [w for w in self.merging if (w[2].path, TYPES[w[2].operation]) == (path, kind)]
-            found.append((max(at for _, at, _ in writes), path, kind, False, _merged(kind, writes)))
-        return sorted(found, key=lambda one: one[:3])
-
-    def show(self) -> dict[str, Any] | None:
-        if self.document is None:
-            return None
-        document = {} if self.document is NEVER_PUT else copy.deepcopy(self.document)
-        for _, (*parents, last), _, is_removed, value in self.laid():
-            place: Any = document
-            for name in parents:
-                if not isinstance(place.get(name), dict):
-                    if is_removed:
-                        place = {}
-                        break
-                    place[name] = {}
-                place = place[name]
-            if is_removed:
-                place.pop(last, None)
-            else:
-                place[last] = copy.deepcopy(value)
-        return document
-
-
-def _merged(kind: str, writes: list[tuple[Write, int, Merging]]) -> Any:
-    """Work out a field from all that was ever written to it."""
-    if kind == "counter":
-        return sum(one.value for _, _, one in writes)
-    standing = {
-        one.value
-        for number, (write, _, one) in enumerate(writes)
-        if one.operation != "discard"
-        and not any(
-            (other.has_seen(write) or (other is write and at > number))
-            and (kind == "concurrent" or (later.operation, later.value) == ("discard", one.value))
-            for at, (other, _, later) in enumerate(writes)
-        )
-    }
-    return [json.loads(text) for text in sorted(standing)]
-
-
-def replay(writes: Iterable[Write]) -> dict[str, str]:
-    """Do all writes in their order; the result is text by entity, as `shown` writes it."""
-    entities: dict[str, _Entity] = {}
-    for write in sorted(writes, key=lambda w: w[:4]):
-        entities.setdefault(write.entity, _Entity()).do(write)
-    return {name: shown(entity.type, entity.show()) for name, entity in entities.items()}
-
-
-def shown(entity_type: str, document: dict[str, Any] | None) -> str:
-    """Write what readers see as text, where 1, 1.0 and true differ."""
-    return f"{entity_type} {json.dumps(document, sort_keys=True)}"
+    def plain_document(self, entity: str, vector: Vector) -> Any:
+        """Return what readers of an entity in `plain` have to see, whatever is still to amend."""
+        region, documents = self.plain[entity]
+        end = vector.get(region, 0)
+        return next((document for offset, document in documents[::-1] if offset < end), None)

@@ -1,6 +1,6 @@
 """What all regions have to hold, from the state topics alone.
 
-The changes are folded by the replay of `state.py`. Only chained patches are resolved here, as
+The changes are folded by the replay of `merging.py`. Only chained patches are resolved here, as
 docs/reference/merge-rules.md says: each is a whole document, its base with fields laid over it.
 """
 
@@ -9,7 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from tests.harness.oracles.history import Change, Entities, StateRecord
-from tests.harness.oracles.state import Write, replay
+from tests.harness.oracles.json_document import split
+from tests.harness.oracles.merging import Step, Write, replay
 
 _Bases = dict[tuple[str, str], tuple[int | None, str | None]]
 """Stamp and text of the last whole document, by producer and entity."""
@@ -55,7 +56,11 @@ def _unchained(change: Change, bases: _Bases) -> Change | None:
 
 
 def _write(version: tuple[int, str, int, int], change: Change) -> Write:
-    document = json.loads(change.document or "{}") if change.operation == "put" else None
-    fields = {tuple(path[1:].split("/")): tuple(rest) for path, *rest in change.fields}
-    kind, operation = change.entity_type, change.operation
-    return Write(*version, change.entity, kind, operation, document, fields, (), {})
+    if change.operation == "patch":
+        steps = tuple(
+            Step("remove" if is_removed else "set", split(path), value)
+            for path, is_removed, value in change.fields
+        )
+    else:
+        steps = (Step(change.operation, (), json.loads(change.document or "null")),)
+    return Write(*version, change.entity, change.entity_type, steps, {})

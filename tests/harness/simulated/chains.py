@@ -2,7 +2,8 @@
 
 The rule is written here once more, by hand: a patch counts when its producer's last document in the
 same log is the one that it names. Each producer believes that all it wrote is there; it is wrong
-when a transaction was aborted, its clock ran ahead, or the fold keeps others' documents instead.
+when a transaction was aborted, the fold keeps others' documents instead, or under merge rules 1
+its clock ran ahead.
 """
 
 import copy
@@ -14,10 +15,12 @@ from typing import Any, Final, NamedTuple
 from schemas.changes import StateChange
 from schemas.patching import diff_texts
 from schemas.registry import encode_event
+from tests.harness.oracles.merging import Step
 
 HELD_MAX: Final = 4  # documents of one entity and log
 PRODUCERS: Final = ("d1", "d2", "d3", "d4", "d5", "d6")
 DRIFT_MS: Final = 500
+LARGE: Final = {"large": 1 << 70}  # where nobody adds to it
 
 Document = dict[str, Any]
 Held = OrderedDict[str, tuple[int, Document]]  # by producer; the last written is last
@@ -30,6 +33,7 @@ class Chain(NamedTuple):
     writes: list[tuple[int, int | None, dict[str, Any]]]
     refusals: dict[int, str]
     held: Held
+    rules: int
 
 
 class Chains:
@@ -47,11 +51,11 @@ class Chains:
         self._beliefs: dict[tuple[str, str], tuple[int, Document]] = {}
         self._count = 0
 
-    def draw(self, entity: str, wall_ms: int) -> Chain:
+    def draw(self, entity: str, wall_ms: int, rules: int) -> Chain:
         """Draw one batch of one producer about one entity."""
         producer = self._dice.choice(PRODUCERS[: self._dice.choice((1, 6, 6))])
         held = copy.deepcopy(self._held.get(entity, Held()))
-        chain = Chain(b"", [], {}, held)
+        chain = Chain(b"", [], {}, held, rules)
         changes = [
             self._change(producer, entity, index, chain, wall_ms)
             for index in range(self._dice.randint(1, 4))
@@ -87,7 +91,7 @@ class Chains:
         deltas = None
         if kind == "patch" and belief is not None and document is not None:
             deltas = diff_texts(_text(belief[1]), _text(document))
-        refusal = "ClockAhead" if is_ahead else ""
+        refusal = "ClockAhead" if is_ahead and chain.rules == 1 else ""
         if deltas and belief is not None:
             base = belief[0] + (self._dice.random() < 0.05)
             change |= {"operation": "patch", "deltas": deltas, "base_version": base}
@@ -129,10 +133,7 @@ class Chains:
         plain = {
             "entity": entity,
             "type": change["entity_type"],
-            "operation": "delete" if document is None else "put",
-            "document": document,
-            "fields": {},
-            "merging": (),
+            "steps": (Step("delete" if document is None else "put", (), document),),
             "seen": {},
         }
         chain.writes.append((index, stamp, plain))
@@ -147,7 +148,7 @@ class Chains:
         for _ in range(self._dice.randint(1, 2)):
             name = self._dice.choice(("a", "b", "c/d", ""))
             value: Any = self._dice.choice(
-                (self._count, {"x": self._count}, [1.0, None], "é", 1 << 70)
+                (self._count, {"x": self._count}, [1.0, None], "é", dict(LARGE))
             )
             if isinstance(document.get(name), dict) and self._dice.random() < 0.5:
                 document[name]["x"] = value

@@ -103,7 +103,7 @@ class Schedule:
         edges += [dice.sample(NAMES, 2) for _ in range(dice.randint(0, 2))]
         rules = self.some_rules()
         self.model = Model(dict.fromkeys(NAMES, rules))
-        self.world = Aged(edges, self.model.rules, dice.choice([1, 2]), dice.choice([1, 1, 2]))
+        self.world = Aged(edges, self.model.rules, dice.choice([1, 1, 2]))
         self.story = [f"{self.world.graph.edges} {rules}"]
 
     def some_rules(self):

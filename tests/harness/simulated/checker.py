@@ -4,11 +4,14 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
+from connectors.log import LogRecord
 from schemas.state_records import MARK
 from streams import topics
 from streams.state.crdt.partition import PartitionState
 from streams.state.gossip.receiving.replica_writer import ReplicaWriter
-from tests.harness.oracles.state import Entry, Ledger, shown
+from streams.state.records.previews import PREVIEW_OFFSET, reviewed_end_of
+from tests.harness.oracles.merging import shown
+from tests.harness.oracles.state import Entry, Ledger
 from tests.harness.simulated.letters import LetterBox, origin_of
 from tests.harness.simulated.logs import SlowLog
 from tests.harness.simulated.violation import Violation
@@ -45,7 +48,6 @@ class Checker(LinkChecker):
         self._arrived: Counter[tuple[str, Place]] = Counter()  # records of an origin in a region
         self._repeated: Counter[SlowLog] = Counter()
         self._taken: Counter[tuple[str, Place]] = Counter()  # offsets that came as state
-        self._final: dict[Place, dict[str, int]] = {}
 
     def watch(self, region: "Region") -> None:
         """Begin to watch a region."""
@@ -87,6 +89,8 @@ class Checker(LinkChecker):
             if record.offset in self._ledger.strays[region.name, partition]:
                 continue
             origin, offset = origin_of(record)
+            if offset == PREVIEW_OFFSET:
+                continue
             if offset < self._taken[region.name, (origin, partition)]:
                 continue  # it was on its way when state came that holds it
             missing = self._next_missing(region.name, origin, partition)
@@ -101,12 +105,7 @@ class Checker(LinkChecker):
             if offset < cluster.offsets(topics.STATE)[partition][0]:
                 continue  # gone meanwhile
             (sent,) = cluster.read(topics.STATE, partition, offset, offset + 1).records
-            if sent.value == MARK and not sent.headers:  # peers are told that it is no owner's
-                sent = sent._replace(headers=(("dwcp-mark", b"t"),))
-            if sent[1:4] != record[1:4] or sent.headers != tuple(
-                h for h in record.headers[:-3] if h[0] != "dwcp-origin-gap"
-            ):
-                raise Violation("records arrive as they were", f"{sent} became {record}")
+            _check_copy(sent, record)
 
     def _is_repeated(self, region: "Region", place: Place, offset: int) -> bool:
         arrived = self._arrived[region.name, place]
@@ -173,11 +172,12 @@ class Checker(LinkChecker):
             audit_state(state, self._ledger)
         self.letters[region.name].check()
 
-    def expect_nothing_new(self) -> None:
-        """Learn that nobody writes any more."""
+    @property
+    def _final(self) -> dict[Place, dict[str, int]]:
+        """The vectors that are due. Owners may amend after the services have stopped."""
         partitions = range(self._ledger.partition_count)
         places = [(name, p) for name in self._regions for p in partitions]
-        self._final = {place: self._ledger.vector(*place) for place in places}
+        return {place: self._ledger.vector(*place) for place in places}
 
     def is_converged(self) -> bool:
         """Tell whether every region has folded everything."""
@@ -198,10 +198,10 @@ class Checker(LinkChecker):
 
     def _is_final(self, name: str, state: PartitionState) -> bool:
         """Tell whether all has arrived; who took state may know of more than links carry."""
-        expected = self._final[name, state.partition]
+        final = self._final
         return all(
-            offset <= state.vector.get(origin, 0) <= self._final[origin, state.partition][origin]
-            for origin, offset in expected.items()
+            offset <= state.vector.get(origin, 0) <= final[origin, state.partition][origin]
+            for origin, offset in final[name, state.partition].items()
             if origin in self._members()
         )
 
@@ -235,11 +235,21 @@ class Checker(LinkChecker):
             self.letters[region.name].check_end()
 
 
+def _check_copy(sent: LogRecord, copy: LogRecord) -> None:
+    if sent.value == MARK and not sent.headers:  # peers are told that it is no owner's
+        sent = sent._replace(headers=(("dwcp-mark", b"t"),))
+    elif reviewed_end_of(sent) is not None:  # of an owner's headers, only a mark's kind is sent
+        sent = sent._replace(headers=tuple(h for h in sent.headers if h[0] == "dwcp-mark"))
+    headers = tuple(h for h in copy.headers[:-3] if h[0] != "dwcp-origin-gap")
+    if sent[1:4] != copy[1:4] or sent.headers != headers:
+        raise Violation("records arrive as they were", f"{sent} became {copy}")
+
+
 def audit_state(state: PartitionState, ledger: Ledger) -> None:
     """Check a partition against its own registers and against the oracle."""
     where = f"partition {state.partition} at {state.vector}"
     entities = list(state.entities.values())
-    total = sum(e.hash + sum(field.hash for field in e.fields.values()) for e in entities)
+    total = sum(e.hash + sum(map(e.fields.hash_of, e.fields)) for e in entities)
     if total % (1 << 64) != state.fingerprint:
         raise Violation("the fingerprint is the sum of the registers", where)
     if sum(e.is_visible for e in entities) != state.visible_count:
@@ -254,13 +264,21 @@ def audit_state(state: PartitionState, ledger: Ledger) -> None:
             if (state.lacking({origin: entry.offset + 1}, (), 0) is None) != is_applied:
                 token = f"{where}: {origin} at {entry.offset}"
                 raise Violation("a read with its token sees a write", token)
-    if state.buckets_ahead:
-        return
+    if not state.buckets_ahead:
+        _audit_documents(state, ledger, where)
+
+
+def _audit_documents(state: PartitionState, ledger: Ledger, where: str) -> None:
     expected, found = ledger.documents(state.partition, state.vector), documents(state)
     wrong = sorted(name for name in expected | found if expected.get(name) != found.get(name))
     if wrong:
         detail = [f"{name}: {found.get(name)} for {expected.get(name)}" for name in wrong]
         raise Violation("documents are the oracle's", f"{where}: {'; '.join(detail)}")
+    for name in ledger.plain.keys() & state.entities.keys():
+        read = shown("", state.read(name).materialise())
+        if read != (plain := shown("", ledger.plain_document(name, state.vector))):
+            detail = f"{where}: {name}:{read} for{plain}"
+            raise Violation("one region's writes edit a plain JSON document", detail)
 
 
 def documents(state: PartitionState) -> dict[str, str]:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, Final
 
+from connectors.log import Appended
 from connectors.memory import MemoryLog
 from schemas.errors import LogError
 from streams.federation.io.senders import PREFIX
@@ -34,6 +35,7 @@ FIVE_SHARE: Final = 0.1  # of the schedules have five regions: each costs three 
 PAIR_SHARE: Final = 0.3  # have two, and what fails is their data streams, again and again
 EVICTED_SHARE: Final = 0.15  # lose a region for good before they heal
 LATE_SHARE: Final = 0.3  # of the schedules have a region that joins when the others are at work
+OLD_SHARE: Final = 0.3  # begin with logs of merge rules 1, which their first owners switch
 HEAL_MS_MAX: Final = 30_000  # of virtual time, from the end of all faults to equality
 NAMES: Final = ("vm-1", "vm-2", "rack/é", "job 7", "a", "b", "ä", "0", "c", "d", "e", "f")
 
@@ -71,8 +73,6 @@ def run_schedule(seed: int) -> Report:
 class Federation(World):
     """Two to five regions, the network between them, somebody who writes and somebody who breaks.
 
-    Nodes write no time marks, because the ledger has to know every record.
-
     Args:
         report: Its seed decides everything.
 
@@ -89,7 +89,9 @@ class Federation(World):
         dice = Random(f"{seed} profile")
         size = Random(f"{seed} regions").random()
         is_pair = size > 1 - PAIR_SHARE
-        profile = _draw_profile(dice, bulk_count=8 if is_pair else 2)
+        old = Random(f"{seed} old")
+        old_count = old.randint(5, 30) if old.random() < OLD_SHARE else 0
+        profile = _draw_profile(dice, bulk_count=8 if is_pair else 2, old_count=old_count)
         names = list(NAMES[: dice.choice((1, 4, 8, len(NAMES)))])
         places = REGIONS[: 5 if size < FIVE_SHARE else 2 if is_pair else 3]
         self.ledger = Ledger(places, profile.partition_count)
@@ -179,6 +181,9 @@ class Federation(World):
             socket.close()
 
     async def _run(self) -> None:
+        for _ in range(self.profile.old_count):
+            for region in self.members:
+                self._writers[region.name].write(region.wall_ms())
         for region in self.members:
             self.after(self._late_ms.get(region.name, 0.0), region.revive)
             self._plan_write(region)
@@ -193,7 +198,6 @@ class Federation(World):
         for region in self.members:
             self._writers[region.name].skip_unknown(region.wall_ms())
             region.cluster.appended.set()
-        self.checker.expect_nothing_new()
         healed_ms = self.now_ms
         await self._converge()
         self._report.healed_ms = self.now_ms - healed_ms
@@ -271,11 +275,13 @@ class Federation(World):
 
 
 class _Observer(SlowLog):
-    """A log that stays as it is: its writers shut nobody out, and dead letters are not written."""
+    """A log that stays as it is: its writers shut nobody out, and plain appends are not written."""
 
-    async def append(self, *_: object) -> list[int]:
+    async def append(self, *_: object) -> Appended:
         """See `Log`."""
-        return []
+        appended = Appended([0])
+        appended.time_ms = self._cluster.last_time_ms
+        return appended
 
     async def open_writer(self, name: str, *_spare_names: str) -> SlowWriter:
         """See `Log`."""
@@ -286,7 +292,7 @@ async def _at_once() -> None:
     """Let nobody go first."""
 
 
-def _draw_profile(dice: Random, bulk_count: int) -> Profile:
+def _draw_profile(dice: Random, bulk_count: int, old_count: int) -> Profile:
     settings = LinkSettings(
         heartbeat_ms=300,
         silence_ms=1_000,
@@ -302,6 +308,7 @@ def _draw_profile(dice: Random, bulk_count: int) -> Profile:
         lag_ms=dice.choice((0.2, 1.0, 5.0)),
         snapshot_ms=dice.choice((60.0, 250.0, 1_000.0)),
         bulk_count=bulk_count,
+        old_count=old_count,
     )
 
 

@@ -1,4 +1,7 @@
-"""Dead letters: exactly the refused records, each with its reason, in every region."""
+"""Dead letters: exactly the refused records, each with its reason, in every region.
+
+A change that does not fit its entity is a dead letter only in its origin.
+"""
 
 from collections import Counter
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -12,6 +15,8 @@ from tests.harness.simulated.violation import Violation
 
 if TYPE_CHECKING:
     from tests.harness.simulated.region import Region
+
+CONFLICT = "Conflict"
 
 
 class Letter(NamedTuple):
@@ -51,7 +56,7 @@ class LetterBox:
         for record in fresh:
             letter = self._letter(read_dead_letter(record.value or b""))
             self._found[letter] += 1
-            if letter not in expected:
+            if letter not in expected and not self._may_conflict(letter):
                 raise Violation("only refused records are dead letters", f"{self._name}: {letter}")
             writer = writer_name(self._name, letter.partition)
             if self._found[letter] > self._region.cluster._epochs[writer]:
@@ -60,8 +65,13 @@ class LetterBox:
     def check_end(self) -> None:
         """Nothing that was refused is missing."""
         self.check()
-        missing = self._expected() - self._found.keys()
-        if missing and not self.has_gaps:
+        missing = self._conflicts() if self.has_gaps else self._expected()
+        missing |= {
+            Letter(self._name, partition, *place, CONFLICT)
+            for partition in range(self._ledger.partition_count)
+            for place in self._ledger.undone[self._name, partition]
+        }
+        if missing := missing - self._found.keys():
             raise Violation("every refused record is a dead letter", f"{self._name}: {missing}")
 
     @property
@@ -76,12 +86,35 @@ class LetterBox:
             if entry.is_shipped or origin == self._name
             for index, reason in entry.refusals.items()
         }
-        return refused | {
-            Letter("", p, offset, -1, "MissingOrigin")
-            for (name, p), offsets in self._ledger.strays.items()
-            if name == self._name
-            for offset in offsets
+        return (
+            refused
+            | self._conflicts()
+            | {
+                Letter("", p, offset, -1, "MissingOrigin")
+                for (name, p), offsets in self._ledger.strays.items()
+                if name == self._name
+                for offset in offsets
+            }
+        )
+
+    def _conflicts(self) -> set[Letter]:
+        return {
+            Letter(self._name, partition, entry.offset, index, CONFLICT)
+            for partition in range(self._ledger.partition_count)
+            for entry in self._ledger.entries[self._name, partition]
+            for index in entry.conflicts
         }
+
+    def _may_conflict(self, letter: Letter) -> bool:
+        """Whether a patch of a shared entity fits depends on what had arrived."""
+        return (letter.origin, letter.reason) == (self._name, CONFLICT) and any(
+            write[2:4] == letter[2:4]
+            and write.rules == 2
+            and write.entity not in self._ledger.plain
+            and any(step.path for step in write.steps)
+            for entry in self._ledger.entries[self._name, letter.partition]
+            for write in entry.writes
+        )
 
     def _letter(self, letter: dict[str, Any]) -> Letter:
         origin, partition, offset = self._name, letter["partition"], letter["offset"]
@@ -90,7 +123,8 @@ class LetterBox:
             (record,) = cluster.read(topics.REPLICA, partition, offset, offset + 1).records
             is_stray = offset in self._ledger.strays[self._name, partition]
             origin, offset = ("", offset) if is_stray else origin_of(record)
-        return Letter(origin, partition, offset, letter["change_index"], letter["reason"])
+        reason = letter["reason"].replace("EntityDeleted", CONFLICT)
+        return Letter(origin, partition, offset, letter["change_index"], reason)
 
 
 def origin_of(record: LogRecord) -> tuple[str, int]:

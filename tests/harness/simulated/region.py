@@ -7,7 +7,6 @@ from functools import partial
 from random import Random
 from unittest.mock import patch
 
-from connectors.memory import MemoryCluster
 from dwcp.node.link_settings import stream_settings
 from schemas.errors import LogError
 from schemas.registry import decode_event
@@ -16,6 +15,7 @@ from streams.move.channel import ImageReceiver, ImageSender
 from streams.state.gossip.sending.sender import StateSender
 from streams.state.snapshots.format import MANIFEST_KEY
 from tests.harness.simulated.bulk import BulkLoad
+from tests.harness.simulated.ledger_cluster import LedgerCluster
 from tests.harness.simulated.logs import ShippedLog, SlowLog
 from tests.harness.simulated.topology import StateNode, StateRegion
 from tests.harness.virtual_time import OWNER, WALL_S
@@ -33,6 +33,7 @@ class Profile:
         lag_ms: Mean time until a node gets to its next record or unit.
         snapshot_ms: Mean time between snapshots.
         bulk_count: Units of bulk data from each region to each other.
+        old_count: Records that each region has from before its switch to merge rules 2.
     """
 
     partition_count: int
@@ -42,6 +43,7 @@ class Profile:
     lag_ms: float
     snapshot_ms: float
     bulk_count: int
+    old_count: int
 
 
 class Node(StateNode):
@@ -97,6 +99,10 @@ class Node(StateNode):
             any(waiting for peer, waiting in self.bulk.waiting.items() if peer not in gone)
             or self.exchange.transfers.to_json()
             or any(one.positions[topics.REPLICA] < ends[p] for p, one in owned.items())
+            or any(
+                one.amender.amending.unwritten_bytes or one.amender._writes
+                for one in owned.values()
+            )
             or any(map(self.module("links").ends.listener.has_session, gone))
         )
 
@@ -164,9 +170,11 @@ class Region(StateRegion):
     node_class = Node
 
     def __init__(self, world, name, node_count, _cluster):
-        super().__init__(world, name, node_count, MemoryCluster(self.wall_ms))
+        self.world = world
         self.dice = Random(f"{world.seed} region {name}")
         self.skew_ms = self.dice.randint(-300, 300)
+        self.is_switched = not world.profile.old_count
+        super().__init__(world, name, node_count, LedgerCluster(name, world.ledger, self.wall_ms))
         self.make_log = lambda cluster: SlowLog(cluster, self.dice, None)
 
     @property

@@ -71,14 +71,16 @@ class StateRegion(Region):
 
     Attributes:
         reads_kafka_of: The regions in its `fallback.kafka`.
+        is_switched: See `create_own_topics`.
     """
 
     node_class = StateNode
+    is_switched = True
 
     def __init__(self, world, *arguments):
         super().__init__(world, *arguments)
         self.reads_kafka_of = ()
-        create_own_topics(self.cluster, world.partition_count)
+        create_own_topics(self.cluster, world.partition_count, is_switched=self.is_switched)
 
     def share(self, *shares):
         """Give it a node for each share of the partitions."""

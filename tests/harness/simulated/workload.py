@@ -2,32 +2,39 @@
 
 Every record is drawn together with its expectation, which goes to the ledger by hand, not by our
 own code: accepted writes as plain values, refused ones with the reason of their dead letter.
+Each region also has an entity that no other writes, which has to behave as a plain JSON document.
 """
 
+import copy
 import json
 from dataclasses import dataclass
 from random import Random
 from typing import Any, Final, Literal
 
 from connectors.log import NewRecord
-from connectors.memory import MemoryCluster
 from schemas.changes import FieldDelta, StateChange
 from schemas.clocks import HybridClock
 from schemas.field_writes import add_to_field, discard_member, insert_member, write_concurrent
 from schemas.partitioning import partition_of
 from schemas.registry import encode_event
 from streams import topics
-from tests.harness.oracles.state import Entry, Ledger, Merging, Write
-from tests.harness.simulated.chains import Chains
+from tests.harness.oracles.json_document import JsonDocument, operations
+from tests.harness.oracles.merging import Step, Write
+from tests.harness.oracles.state import Entry, Ledger
+from tests.harness.random_changes import any_change
+from tests.harness.reviewed_regions import avro_change
+from tests.harness.simulated.chains import LARGE, Chains
+from tests.harness.simulated.ledger_cluster import LedgerCluster
 from tests.harness.simulated.poison import bad_change, bad_record
 
 TYPES: Final = ("vm", "rack", "job", "")  # a write that names none keeps the entity's
-MEMBERS: Final = ("1", "1.0", '"x"', '{"a":1}')  # as the JSON text that readers are shown
+MEMBERS: Final = (1, 1.0, "x", {"a": 1})
 PATHS: Final = {
     "/a": ("a",),
     "/b": ("b",),
     "/a/x": ("a", "x"),
     "/a/x/y": ("a", "x", "y"),
+    "/b/0": ("b", "0"),
     "/c~1d": ("c/d",),
     "/~01": ("~1",),
     "/": ("",),
@@ -61,7 +68,7 @@ class Writer:
     def __init__(
         self,
         region: str,
-        cluster: MemoryCluster,
+        cluster: LedgerCluster,
         ledger: Ledger,
         dice: Random,
         entities: list[str],
@@ -75,6 +82,8 @@ class Writer:
         self._clock = HybridClock()
         self._chains = Chains(region, dice)
         self._chain_weight = dice.choice((5, 15, 200))
+        self._own_weight = dice.choice((5, 20, 60))
+        self._own = JsonDocument()
         self._count = 0
         self._unknown: list[tuple[int, int]] = []  # records of a newer schema: partition, offset
 
@@ -91,9 +100,11 @@ class Writer:
         if self._unknown and self._dice.random() < 0.2:
             self.skip_unknown(wall_ms)
         (kind,) = self._dice.choices(
-            ("change", "batch", "chain", "poison", "aborted", "oversize", "stray"),
-            (40, 23, self._chain_weight, 11, 7, 2, 1),
+            ("change", "batch", "chain", "poison", "aborted", "oversize", "stray", "own"),
+            (40, 23, self._chain_weight, 11, 7, 2, 1, self._own_weight),
         )
+        if kind == "own" and self._write_own(wall_ms):
+            return
         # Chains need company: most are about one entity.
         is_usual = kind != "chain" or self._dice.random() < 0.2
         entity = self._dice.choice(self._entities) if is_usual else self._entities[0]
@@ -106,7 +117,7 @@ class Writer:
             self._append(partition, Draft(*self._poison(entity)), wall_ms)
         elif kind == "chain":
             is_aborted = self._dice.random() < 0.05
-            chain = self._chains.draw(entity, wall_ms)
+            chain = self._chains.draw(entity, wall_ms, self._rules(partition))
             draft = Draft(chain.value, chain.writes, chain.refusals)
             self._append(partition, draft, wall_ms, is_aborted=is_aborted)
             if not is_aborted:
@@ -122,6 +133,34 @@ class Writer:
             draft = Draft(value, [(0, stamp, plain)], {})
             self._append(partition, draft, wall_ms, is_aborted=kind == "aborted")
 
+    def _rules(self, partition: int) -> int:
+        return 2 if (self.region, partition) in self._ledger.switched else 1
+
+    def _write_own(self, wall_ms: int) -> bool:
+        """Write the entity that is ours alone, unless its log still follows merge rules 1."""
+        entity = f"of {self.region}"
+        partition = partition_of(entity, self._ledger.partition_count)
+        if self._rules(partition) == 1:
+            return False
+        written, stamp = any_change(self._dice), self._stamp(wall_ms)
+        if "document" in written:
+            document = written["document"]
+            steps = [Step("delete" if document is None else "put", (), document)]
+        else:
+            steps = [
+                Step(name.replace("patch", "set"), *rest) for name, *rest in operations(written)
+            ]
+        change = avro_change(self.region, written | {"entity": entity}, hybrid_timestamp=stamp)
+        plain = {"entity": entity, "type": change["entity_type"], "steps": tuple(steps), "seen": {}}
+        draft = Draft(encode_event("StateChange", change), [(0, stamp, plain)], {})
+        self._append(partition, draft, wall_ms)
+        entry = self._ledger.entries[self.region, partition][-1]
+        if not self._own.write(written):
+            entry.conflicts.add(0)
+        _, documents = self._ledger.plain.setdefault(entity, (self.region, []))
+        documents.append((entry.offset, copy.deepcopy(self._own.value)))
+        return True
+
     def _append(
         self,
         partition: int,
@@ -132,18 +171,22 @@ class Writer:
         is_aborted: bool = False,
     ) -> None:
         record = NewRecord(self._dice.choice((None, b"key")), draft.value, headers)
-        offset = self._cluster.append(topics.STATE, partition, record, is_aborted=is_aborted)
+        offset = self._cluster.produce(partition, record, is_aborted=is_aborted)
         if is_aborted:
             return
         entry = Entry(
             offset, refusals=dict(draft.refusals), is_shipped=not headers, time_ms=wall_ms
         )
+        rules = self._rules(partition)
         for index, stamp, plain in draft.writes:
-            settled = wall_ms << 16 if stamp is None else stamp
-            if (settled >> 16) - wall_ms > DRIFT_MS:
+            is_ahead = stamp is not None and (stamp >> 16) - wall_ms > DRIFT_MS
+            settled = wall_ms << 16 if stamp is None or is_ahead else stamp
+            if is_ahead and rules == 1:
                 entry.refusals[index] = "ClockAhead"
             else:
-                entry.writes.append(Write(settled, self.region, offset, index, **plain))
+                entry.writes.append(
+                    Write(settled, self.region, offset, index, **plain, rules=rules)
+                )
         self._ledger.add(self.region, partition, entry)
         if entry.refusals == {-1: "UnknownSchema"}:
             self._unknown.append((partition, offset))
@@ -203,11 +246,11 @@ class Writer:
         (operation,) = self._dice.choices(("put", "patch", "delete"), (35, 50, 15))
         document = self._document() if operation == "put" else None
         deltas: list[FieldDelta] = []
-        fields: dict[tuple[str, ...], tuple[bool, Any]] = {}
+        steps = [] if operation == "patch" else [Step(operation, (), document)]
         for _ in range(self._dice.randint(1, 3) if operation == "patch" else 0):
             path, value = self._path(), self._value()
             is_removed = self._dice.random() < 0.3
-            fields[PATHS[path]] = (is_removed, None if is_removed else value)
+            steps.append(Step("remove" if is_removed else "set", PATHS[path], value))
             deltas.append(_delta(path, value, is_removed=is_removed))
         merging, seen = self._merging(entity, deltas) if operation == "patch" else ((), {})
         self._count += 1
@@ -215,10 +258,7 @@ class Writer:
         plain = {
             "entity": entity,
             "type": entity_type,
-            "operation": operation,
-            "document": document,
-            "fields": fields,
-            "merging": merging,
+            "steps": (*steps, *merging),
             "seen": seen,
         }
         change: StateChange = {
@@ -236,18 +276,17 @@ class Writer:
 
     def _merging(
         self, entity: str, deltas: list[FieldDelta]
-    ) -> tuple[tuple[Merging, ...], dict[str, int]]:
+    ) -> tuple[tuple[Step, ...], dict[str, int]]:
         """Draw writes of counters, sets and concurrent fields, and what the region had seen."""
-        drawn: list[Merging] = []
+        drawn: list[Step] = []
         for _ in range(self._dice.choice((0, 0, 1, 3))):
-            path, text = self._path(), self._dice.choice(MEMBERS)
+            path, member = self._path(), self._dice.choice(MEMBERS)
             operation = self._dice.choice(("add", "insert", "discard", "concurrent"))
             if any(one.path == PATHS[path] for one in drawn):
                 operation = "add"  # a change that contradicts itself means nothing
-            value = self._dice.choice((1, 1, -3, 0.25)) if operation == "add" else text
-            drawn.append(Merging(PATHS[path], operation, value))
-            make = _MAKERS[operation]
-            deltas.append(make(path, value if operation == "add" else json.loads(text)))
+            value = self._dice.choice((1, 1, -3, 0.25)) if operation == "add" else member
+            drawn.append(Step(operation, PATHS[path], value))
+            deltas.append(_MAKERS[operation](path, value))
         partition = partition_of(entity, self._ledger.partition_count)
         seen = {}
         for region in self._ledger.regions:
@@ -265,8 +304,10 @@ class Writer:
         return {name: self._value() for name in names}
 
     def _value(self) -> Any:
-        scalars: list[Any] = [0, 1, 1.0, True, None, "", "é\0", -7, 2.5e-3, 1 << 70, self._count]
-        return self._dice.choice([*scalars, {"x": self._count}, {"x": {"y": 1}}, [1, {"x": 2}], {}])
+        scalars: list[Any] = [0, 1, 1.0, True, None, "", "é\0", -7, 2.5e-3, self._count]
+        return self._dice.choice(
+            [*scalars, {"x": self._count}, {"x": {"y": 1}}, [1, {"x": 2}], {}, LARGE]
+        )
 
 
 _MAKERS: Final[dict[str, Any]] = {
@@ -280,6 +321,6 @@ _MAKERS: Final[dict[str, Any]] = {
 def _delta(path: str, value: Any, *, is_removed: bool) -> FieldDelta:
     if is_removed:
         return {"path": path, "operation": "remove", "value": None}
-    if isinstance(value, (dict, list)) or (isinstance(value, int) and value >= 1 << 63):
+    if isinstance(value, (dict, list)):
         return {"path": path, "operation": "set", "value": {"json": json.dumps(value)}}
     return {"path": path, "operation": "set", "value": value}

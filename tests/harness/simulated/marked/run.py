@@ -166,7 +166,7 @@ def _new_world(seed, dice):
     founders = names[:-1] if dice.random() < 0.7 else names
     edges = {(dice.choice(founders[:at]), name) for at, name in enumerate(founders) if at}
     edges |= {tuple(sorted(dice.sample(founders, 2))) for _ in range(dice.randint(0, 1))}
-    state = {"partition_count": PARTITION_COUNT, "merged_topic": True, "snapshot_interval_s": 5}
+    state = {"partition_count": PARTITION_COUNT, "snapshot_interval_s": 5}
     settings = {
         "state": state,
         "gossip": {"enabled": True},
