@@ -1,3 +1,3 @@
 """DWCP: cross-region state replication for Kafka."""
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"

@@ -21,6 +21,7 @@ FIFTH = "80026a5"
 SIXTH = "8f23c5ab"
 SEVENTH = "c9fcbf51"
 EIGHTH = "48df498b"
+NINTH = "357f6fb9"
 VERSIONS = {
     FIRST: "0.1.0",
     SECOND: "0.1.0",
@@ -30,9 +31,10 @@ VERSIONS = {
     SIXTH: "0.5.0",
     SEVENTH: "0.6.0",
     EIGHTH: "0.7.0",
+    NINTH: "0.8.0",
 }
 RELEASES = tuple(VERSIONS)
-BEFORE_PREVIOUS, PREVIOUS = RELEASES[-2:]  # today's nodes link with these two
+BEFORE_PREVIOUS, PREVIOUS = RELEASES[-2:]  # today's nodes promise to run beside the last one
 BEFORE_RULES_2 = (FIRST, SECOND, THIRD, FOURTH)
 
 

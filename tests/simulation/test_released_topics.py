@@ -20,7 +20,7 @@ from streams import topics
 from streams.mirror.groups.homes import Home
 from streams.service_logs.reader import Entry, LogReader
 from tests.harness.acls import APPLICATIONS, acls, stored
-from tests.harness.releases import EIGHTH, FIFTH, FOURTH, SEVENTH, SIXTH
+from tests.harness.releases import EIGHTH, FIFTH, FOURTH, NINTH, SEVENTH, SIXTH
 from tests.harness.simulated.lost_region import Loss
 from tests.harness.simulated.merged import add, new_region
 from tests.harness.simulated.planned_move import abort, cut_over
@@ -96,7 +96,7 @@ async def test_its_keys_erasures_and_service_logs_are_read():
     assert LogReader().apply(record.value, 0).entries == [Entry(1, 1, b"a")]
 
 
-@pytest.mark.parametrize("release", [FIFTH, SIXTH, SEVENTH, EIGHTH])
+@pytest.mark.parametrize("release", [FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH])
 async def test_a_failback_continues_with_its_choice_and_replays_each_record_once(mirrors, release):
     for name, cluster in mirrors.kafka.items():
         cluster.has_authorizer = True

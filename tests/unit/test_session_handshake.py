@@ -205,7 +205,7 @@ def test_damage_in_the_first_frame_is_noticed() -> None:
 
 
 @pytest.mark.parametrize(
-    "release", ["cce596a", "4d0c8a2", "80026a5", "8f23c5ab", "c9fcbf51", "48df498b"]
+    "release", ["cce596a", "4d0c8a2", "80026a5", "8f23c5ab", "c9fcbf51", "48df498b", "357f6fb9"]
 )
 def test_a_release_before_0_6_is_refused_whichever_side_dials(release):
     recorded = json.loads((RECORDINGS / f"{release}.json").read_text())

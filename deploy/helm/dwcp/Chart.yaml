@@ -1,5 +1,5 @@
 apiVersion: v2
 name: dwcp
 description: Cross-region replication for Kafka, from a MirrorMaker 2 file or as a region's nodes
-version: 0.8.0
+version: 0.9.0
 kubeVersion: ">=1.25.0-0"

@@ -27,6 +27,7 @@ GETS = (
     *("/kv?prefix=jobs/", "/logs/failover", "/logs/failover/regions"),
     "/kv?prefix=locks/",
     *("/tables", "/tables/left-out?topic=stock", "/failovers"),
+    *("/mirror/local?from=east", "/mirror/uncopied?from=east&topic=payments"),
 )
 POSTS = {
     "/state": {"entity": "vm-posted", "type": "vm", "document": {"power": "on"}},
@@ -66,7 +67,7 @@ COMMANDS = (
     *("table add stock --url URL", "table list --url URL"),
     "table remove stock --dry-run --url URL",
     "failover --from east --to west --dry-run --url URL",
-    "erase people/ann --url URL",
+    *("erase people/ann --dry-run --url URL", "erase people/ann --url URL"),
 )
 # Their keys are data, or depend on what happened to occur.
 _OPAQUE = ("document", "decisions", "choices", "zstd_levels", "refused_connections")

@@ -6,6 +6,7 @@ The tests that continue from a recording describe its scenario.
 
 import contextlib
 import gzip
+import itertools
 import json
 import shutil
 import subprocess
@@ -27,6 +28,7 @@ from streams import topics
 from streams.mirror.model.problems import Problem
 from streams.mirror.model.seams import Seam
 from streams.mirror.positions.records import Position, position_record
+from streams.mirror.registry.kept_ids import kept_ids_warning
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.stored import stored_rule
 from streams.move.host.notes import Journal
@@ -59,13 +61,40 @@ EVENT_TIME = "2025-12-31T23:59:00Z"  # a minute before virtual time begins
 MISPLACED_STATE = {"partition_count": 2, "merge_rules": 2}
 TABLE_SCHEMA = {"type": "record", "name": "Order", "fields": [{"name": "n", "type": "long"}]}
 _MASTER_KEY = {"kty": "oct", "alg": "A256GCM", "kid": "zeros", "k": "A" * 43}
+_DISKS = {"disks": [{"gb": 1}, {"gb": 2}]}
+# By entity, the changes that producers in `eu` and `us` make in turn.
+_CASES = {
+    "plain": [{"type": "vm", "document": {"a": 1, "b": 2}}, {"patch": {"/c": 3}, "remove": ["/a"]}],
+    "stock": [{"document": {"n": 100}}, {"add": {"/n": -1}}],
+    "counter": [{"add": {"/n": 2}}, {"add": {"/n": 5}}],
+    "reset": [{"add": {"/n": 2}}, {"document": {"n": 50}}],
+    "set": [{"insert": {"/s": ["a", "b"]}}, {"insert": {"/s": ["c"]}}],
+    "array": [{"document": _DISKS}, {"patch": {"/disks/0/gb": 50}}],
+    "deleted": [{"document": {"a": 1}}, {"add": {"/n": 1}}, {"document": None}],
+    "again": [{"insert": {"/admins": ["ann"]}}, {"document": None}, {"document": {"owner": "bob"}}],
+    "lease": [{"document": {}, "ttl_s": 86_400}],
+}
 
 
 def configure_federation(world):
     """Give `eu` and `us` the files with which `record_federation` runs them."""
     for region in world:
         state = {"partition_count": 2, "merge_rules": 2, "merged_topic": True}
-        region.configure(state=state, residency=RESIDENCY, mirror=ON, consensus=ON)
+        region.configure(state=state, residency=RESIDENCY, consensus=ON)
+    _encrypt_secrets(world)
+
+
+def configure_defaults(world):
+    """Give `eu` and `us` the files with which `record_rules` begins."""
+    for region in world:
+        region.configure(state={"partition_count": 2, "snapshot_interval_s": 3_600})
+    _encrypt_secrets(world)
+
+
+def _encrypt_secrets(world):
+    """Only `eu` gets the master key."""
+    for region in world:
+        region.configure(mirror=ON)
     (world.folder / "keys.json").touch(0o600)
     (world.folder / "keys.json").write_text(json.dumps({"keys": [_MASTER_KEY]}))
     world["eu"].configure(**encrypted(world.folder, "secrets"))
@@ -124,6 +153,118 @@ async def record_federation(folder):
         await world.until(lambda: us.cluster.group_offsets.get("billing"), 60, "a synced group")
         for region in world:
             await _save(region.cluster, folder / f"federation-{region.name}.jsonl")
+
+
+async def record_rules(folder, *, switches):
+    name = "switched" if switches else "unswitched"
+    async with web_world(["eu", "us"], Timers.BESIDE_STATE) as world:
+        configure_defaults(world)
+        await world.start()
+        eu, us = world
+        await _write_cases(world, "first")
+        fields = {"add": {"/n": 1}, "insert": {"/s": ["Ann"]}}
+        await eu.node.write({"entity": "people/erased"} | fields)
+        for subject in ("secrets/erased", "people/erased"):
+            await eu.node.write({"entity": subject, "document": {"name": "Ann"}})
+            await request_erasure(eu.node, subject)
+        await finished([eu, us])
+        await world.until(lambda: _is_segment_closed(eu), 3_600, "the end of a segment")
+        await _snapshot_and_delete_logs(world)
+        await _write_cases(world, "second")
+        if switches:
+            await _switch_and_write(world)
+            await _snapshot_and_delete_logs([us])
+
+        for region in world:
+            region.kill()
+        for case, changes in _CASES.items():
+            for change in changes:
+                await _produce(eu, {"entity": f"backlog/{case}"} | change)
+                await pause_s(0.01)
+        await _produce(us, {"entity": "first/counter", "add": {"/n": 100}})
+        for region in world:
+            await _save(region.cluster, folder / f"{name}-{region.name}.jsonl")
+
+        await world.start()
+        await pause_s(5)
+        answers = {region.name: await state_answers(region) for region in world}
+        (folder / f"{name}.json").write_text(json.dumps(answers, indent=1) + "\n")
+
+
+async def state_answers(region):
+    """Return the answer for each entity, also a deleted one, and the ids of the dead letters."""
+    entities = {}
+    for line in await region.node.lines("/state?deleted=true"):
+        status, answer = await region.node.get(f"/state/{line['entity']}")
+        lasting = ("type", "document", "version", "etag", "content_etag", "expires_at_ms")
+        entities[line["entity"]] = {"status": status} | {key: answer.get(key) for key in lasting}
+    letters = sorted({_text(record.key) for record in region.stored(topics.DEADLETTER)})
+    return {"entities": entities, "letters": letters}
+
+
+async def _write_cases(world, prefix):
+    for case, changes in _CASES.items():
+        for region, change in zip(itertools.cycle(world), changes):
+            await _produce(region, {"entity": f"{prefix}/{case}"} | change)
+            await pause_s(1)
+    await world["us"].node.write({"entity": f"{prefix}/set", "discard": {"/s": ["a"]}})
+    secret = {"entity": f"secrets/{prefix}"}
+    await world["eu"].node.write(secret | {"document": {"pin": 1}}, secret | {"patch": {"/n": 1}})
+    world.cut("eu", "us")
+    for region in world:
+        rivals = {"patch": {"/last": region.name}, "concurrent": {"/all": region.name}}
+        await region.node.write({"entity": f"{prefix}/concurrent"} | rivals)
+        await pause_s(0.1)
+    world.heal()
+    await pause_s(5)
+
+
+async def _switch_and_write(world):
+    eu, us = world
+    for region in world:
+        region.kill()  # a stop would take snapshots
+        region.configure(state={"merge_rules": 2})
+    await world.start()
+    await pause_s(10)
+    await _write_cases(world, "third")
+    await _produce(eu, {"entity": "second/counter", "add": {"/n": 10}})
+    await us.node.write({"entity": "second/set", "discard": {"/s": ["b"]}})
+    await _produce(us, {"entity": "second/reset", "patch": {"/n": 0}})
+    await _produce(eu, {"entity": "second/again", "document": None})
+    await eu.node.write({"entity": "overtaken", "document": {"l": [1]}})
+    await pause_s(2)
+
+    eu.kill()
+    append = json.dumps({"entity": "overtaken", "patch": {"/l/-": 2}}).encode()
+    elsewhere = 1 - partition_of("overtaken", 2)
+    await eu.open_log().append(topics.STATE, elsewhere, [NewRecord(b"overtaken", append)])
+    await pause_s(0.01)
+    await _produce(eu, {"entity": "overtaken", "patch": {"/l/-": 3}})
+    await world.start()
+    await pause_s(10)
+
+
+async def _produce(region, change):
+    """Write to a region of two partitions, whose nodes need not run."""
+    record = NewRecord(change["entity"].encode(), json.dumps(change).encode())
+    await region.open_log().append(topics.STATE, partition_of(change["entity"], 2), [record])
+
+
+def _is_segment_closed(region):
+    return any(record.key == b"end-of-segment" for record in region.stored("dwcp.keys"))
+
+
+async def record_table_letter(folder):
+    async with tables.sites("east", "west") as (east, west):
+        await east.region.world.start()
+        for site in (east, west):
+            site.create()
+            await site.add()
+        east.produce("readable", {"n": 1})
+        east.produce("unreadable", b"{")
+        await pause_s(20)
+        for site in (east, west):
+            await _save(site.cluster, folder / f"letter-{site.region.name}.jsonl")
 
 
 async def record_consensus(folder):
@@ -293,6 +434,7 @@ def single_formats(earlier):
         "event_headers": {n: header_before_switch(n).hex() for n in earlier["event_headers"]},
         "rules": [[key, json.dumps(value)] for key, value in settings],
         "position": [_text(stored.key), _text(stored.value), _headers(stored)],
+        "kept_ids": kept_ids_warning("east", "orders", "west", [7, 12], is_misread=True)[:2],
         "member": member.encode().decode(),
         "owners": assignment.encode_owners(members, {"a": [0], "b": [1]}, assigned).decode(),
         "uneven_snapshot": {key: value.hex() for key, value in snapshot.items()},
@@ -311,8 +453,8 @@ async def _count(region, key, amount):
     await pause_s(1)
 
 
-async def _snapshot_and_delete_logs(world):
-    for region in world:
+async def _snapshot_and_delete_logs(regions):
+    for region in regions:
         for number, partition in region.node.manager.active.items():
             await partition.snapshot()
             records = region.stored(topics.SNAPSHOTS, number)
@@ -357,6 +499,8 @@ def record_here(folder):
     for scenario in (
         *(record_federation, record_consensus, record_service_log, record_failback, record_moves),
         *(record_table, record_erasure, record_failover, record_misplaced),
+        *(partial(record_rules, switches=False), partial(record_rules, switches=True)),
+        record_table_letter,
     ):
         with patch("socket.gethostname", return_value="a-host"):
             run(scenario(folder))

@@ -10,7 +10,7 @@ from streams import topics
 from streams.state.tables.declarations import Envelope
 from tests.harness.erasures import finished
 from tests.harness.memory_region import wall_ms
-from tests.harness.releases import EIGHTH
+from tests.harness.releases import EIGHTH, NINTH
 from tests.harness.simulated import region_loss, tables
 from tests.harness.simulated.nodes.world import Timers, World
 from tests.harness.simulated.tables import DAY_MS, HOUR_MS
@@ -27,7 +27,7 @@ from tests.harness.web_node import one_region, web_world
 ROWS = {"old": {"n": 1}, "recent": {"n": 3}}
 
 
-@pytest.fixture(params=[EIGHTH])
+@pytest.fixture(params=[EIGHTH, NINTH])
 def release(request):
     return request.param
 
@@ -75,6 +75,22 @@ async def test_its_erased_row_stays_away_when_the_input_is_read_again(sites):
 
     await east.shows(ROWS | {"new": {"n": 6}})
     assert b"erased" not in {letter["key"] for letter in (await east.letters()).values()}
+
+
+async def test_its_notice_of_a_dead_letter_warns_while_the_writing_region_is_away():
+    """`east` has loaded the row `readable`, and made a dead letter of another."""
+    async with tables.sites("east", "west") as (east, west):
+        for site in (east, west):
+            await load_cluster(site.cluster, NINTH, f"letter-{site.region.name}")
+        await west.region.start()
+        await pause_s(10)
+        assert any("east has dead letters" in trouble for trouble in west.troubles())
+
+        await east.region.start()
+        await pause_s(10)
+
+        assert east.status()[0]["open_letters"] == 1
+        assert east.rows() == west.rows() == {"readable": {"n": 1}}
 
 
 async def test_its_erasure_reaches_the_region_that_was_away_and_spares_later_writes(release):

@@ -13,7 +13,7 @@ from dwcp.client.dumps import complete_dump
 from dwcp.client.http import NodeAccess
 from streams import topics
 from tests.harness.growing import EXPECTED, LATER_WRITE
-from tests.harness.releases import EIGHTH, SEVENTH
+from tests.harness.releases import EIGHTH, NINTH, SEVENTH
 from tests.harness.simulated.nodes.seams import Timers
 from tests.harness.upgrade.record import MOVE_STAGES, configure_federation, interrupt_move
 from tests.harness.upgrade.recorded import RECORDINGS, load_cluster
@@ -21,7 +21,7 @@ from tests.harness.waiting import pause_s
 from tests.harness.web_node import web_world
 
 
-@pytest.fixture(params=[SEVENTH, EIGHTH])
+@pytest.fixture(params=[SEVENTH, EIGHTH, NINTH])
 def release(request):
     return request.param
 

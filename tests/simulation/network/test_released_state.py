@@ -18,7 +18,7 @@ from streams import topics
 from streams.links.io.probe_budget import ProbeBudget
 from streams.settings_topic import SettingsView
 from tests.harness.memory_region import wall_ms
-from tests.harness.releases import EIGHTH, FIFTH, SEVENTH, SIXTH
+from tests.harness.releases import EIGHTH, FIFTH, NINTH, SEVENTH, SIXTH
 from tests.harness.simulated.web_region import WebRegion
 from tests.harness.upgrade.recorded import load_cluster
 from tests.harness.waiting import pause_s
@@ -26,7 +26,7 @@ from tests.harness.web_node import ON, one_region
 
 VM = {"n": 111, "disks": [7, 8, 9], "tags": ["a", "b"], "power": "on"}
 LOCK = "/kv/locks/scheduler"
-SINCE_0_5 = (SIXTH, SEVENTH, EIGHTH)
+SINCE_0_5 = (SIXTH, SEVENTH, EIGHTH, NINTH)
 SESSIONS = {FIFTH: (1, 4)} | dict.fromkeys(SINCE_0_5, (123121202686142, 123121202686145))
 FENCES = {FIFTH: 2} | dict.fromkeys(SINCE_0_5, 1767225600000003)
 

@@ -16,7 +16,6 @@ from schemas.errors import DwcpError
 from tests.harness.asking import eventually, shown
 from tests.harness.regions import Regions, running
 from tests.harness.releases import (
-    BEFORE_PREVIOUS,
     PREVIOUS,
     SEVENTH,
     SIXTH,
@@ -33,8 +32,8 @@ STEPS = [
     (TODAY, {"west": 0}, None),  # an old group leader
     (TODAY, {"west": 1}, "west"),  # east is still old
     (TODAY, {"east": 0}, None),
-    # That release also links with the new node of west, and takes a part of its work back.
-    (BEFORE_PREVIOUS, {"east": 0, "west": 0}, "west"),
+    # The old release links with the new node of west, and takes a part of its work back.
+    (PREVIOUS, {"east": 0, "west": 0}, "west"),
     (TODAY, {"east": 0, "west": 0}, None),
     (PREVIOUS, {"west": 1}, "west"),  # a new group leader
     (PREVIOUS, {"west": 0}, None),
@@ -135,7 +134,7 @@ class Upgrade:
         await asyncio.gather(*(check_group(load, home, step) for load, home in groups))
 
 
-@pytest.mark.long_except("4")  # by then, both releases have linked and shared a region with today's
+@pytest.mark.long_except("4")  # by then, both releases have linked, and shared a region
 @pytest.mark.parametrize("step_count", [4, len(STEPS)])
 async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path, step_count):
     upgrade = Upgrade(tmp_path, {"state": {"merge_rules": 2}})

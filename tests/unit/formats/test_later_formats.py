@@ -7,7 +7,9 @@ import pytest
 
 from connectors.log import LogRecord
 from schemas.registry import fingerprint_of, wire_schema
+from streams.mirror.model.problems import Problem
 from streams.mirror.positions.records import position_record, read_positions
+from streams.mirror.registry.kept_ids import warned_ids
 from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.stored import RULES, RuleLoader, stored_rule
 from streams.move.host.notes import ArrivalNotes, read_notes
@@ -16,12 +18,12 @@ from streams.state.crdt.coverage import Coverage
 from streams.state.crdt.partition import PartitionState
 from streams.state.snapshots.format import SnapshotReader
 from tests.harness.events import header_before_switch
-from tests.harness.releases import EIGHTH, FIFTH, FOURTH, SEVENTH, SIXTH, THIRD
+from tests.harness.releases import EIGHTH, FIFTH, FOURTH, NINTH, SEVENTH, SIXTH, THIRD
 from tests.harness.upgrade.recorded import RECORDINGS
 from transport.messages import supported_capabilities
 
 
-@pytest.fixture(params=[THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH])
+@pytest.fixture(params=[THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH])
 def golden(request):
     return json.loads(Path(__file__).with_name(f"{request.param}.json").read_text())
 
@@ -63,6 +65,12 @@ def test_its_position_is_stored_again_byte_for_byte(golden):
     assert position_record("east", tp, position)[:3] == record[2:]
 
 
+def test_the_schema_ids_are_read_from_its_stored_warning():
+    warning = json.loads((RECORDINGS / f"{NINTH}.json").read_text())["kept_ids"]
+
+    assert warned_ids([Problem(*warning)]) == {7, 12}
+
+
 def test_its_members_and_leaders_share_the_work_with_ours(golden):
     old = assignment.Member.decode(golden["member"].encode(), "")
     new = assignment.Member("west-2", "", frozenset(), assignment.CAPABILITIES)
@@ -83,7 +91,7 @@ def test_the_notes_of_interrupted_moves_are_read_with_every_field():
     assert ArrivalNotes(folder).has_started("00112233aabb")
 
 
-@pytest.mark.parametrize("release", [SEVENTH, EIGHTH])
+@pytest.mark.parametrize("release", [SEVENTH, EIGHTH, NINTH])
 def test_the_note_of_a_waiting_qemu_names_its_host(monkeypatch, release):
     arrivals = ArrivalNotes(RECORDINGS / release / "move" / "is_given")
     (move_id,) = arrivals.move_ids()
@@ -94,7 +102,7 @@ def test_the_note_of_a_waiting_qemu_names_its_host(monkeypatch, release):
     assert arrivals.is_own(move_id)
 
 
-@pytest.mark.parametrize("release", [SEVENTH, EIGHTH])
+@pytest.mark.parametrize("release", [SEVENTH, EIGHTH, NINTH])
 def test_a_snapshot_keeps_the_vector_of_a_key_space_that_a_transfer_left_behind(release):
     records = json.loads((RECORDINGS / f"{release}.json").read_text())["uneven_snapshot"]
     reader = SnapshotReader(state := PartitionState(0, 1))

@@ -6,7 +6,7 @@ b took over, wrote 7 to 9 in term 2, trimmed at 5, and wrote 12 after a gap.
 
 import pytest
 
-from tests.harness.releases import EIGHTH, SEVENTH, SIXTH
+from tests.harness.releases import EIGHTH, NINTH, SEVENTH, SIXTH
 from tests.harness.simulated.service_logs.calls import entries
 from tests.harness.simulated.service_logs.regions import LogWorld
 from tests.harness.upgrade.recorded import load_cluster
@@ -15,7 +15,7 @@ from tests.harness.waiting import pause_s
 HISTORY = entries(1, 6) + entries(7, 9, term=2) + entries(12, 12, term=2)
 
 
-@pytest.fixture(params=[SIXTH, SEVENTH, EIGHTH])
+@pytest.fixture(params=[SIXTH, SEVENTH, EIGHTH, NINTH])
 async def upgraded(request):
     world = LogWorld()
     for region in world:
