@@ -21,6 +21,7 @@ import pytest
 
 from connectors.log import EpochOffset, NewRecord, TopicSpec
 from connectors.memory import MemoryLog
+from dwcp import __version__
 from schemas import registry
 from schemas.errors import NodeError, OutcomeUnknownError
 from schemas.partitioning import partition_of
@@ -496,12 +497,14 @@ def _headers(record):
 def record_here(folder):
     """Run the scenarios with the code that is imported."""
     folder.mkdir(exist_ok=True)
-    for scenario in (
+    scenarios = [
         *(record_federation, record_consensus, record_service_log, record_failback, record_moves),
         *(record_table, record_erasure, record_failover, record_misplaced),
-        *(partial(record_rules, switches=False), partial(record_rules, switches=True)),
         record_table_letter,
-    ):
+    ]
+    if __version__ == "0.8.0":  # the last release that writes under merge rules 1
+        scenarios += [partial(record_rules, switches=switches) for switches in (False, True)]
+    for scenario in scenarios:
         with patch("socket.gethostname", return_value="a-host"):
             run(scenario(folder))
     formats = single_formats(json.loads((RECORDINGS / f"{RELEASES[-1]}.json").read_text()))

@@ -72,8 +72,6 @@ async def switched_pair():
     """`b` has `fallback.kafka` for `a`."""
     federation = await topology.federate(["ab"], 1)
     federation["b"].reads_kafka_of = ("a",)
-    for region in federation:
-        region.configure(state={"merge_rules": 2})
     await federation.start()
     await federation.sleep(5)
     return federation

@@ -11,6 +11,7 @@ import pytest
 from connectors.log import NewRecord
 from dwcp.client.dumps import complete_dump
 from dwcp.client.http import NodeAccess
+from schemas.amendments import SWITCH
 from streams import topics
 from tests.harness.growing import EXPECTED, LATER_WRITE
 from tests.harness.releases import EIGHTH, NINTH, SEVENTH
@@ -31,7 +32,6 @@ async def world(release):
     async with web_world(["eu", "us"], Timers.BESIDE_STATE) as world:
         configure_federation(world)
         for region in world:
-            region.configure(state={"merge_rules": 1})  # so that only the stored switch counts
             await load_cluster(region.cluster, release, f"federation-{region.name}")
         await world.start()
         await pause_s(2)
@@ -49,6 +49,8 @@ async def test_its_state_is_whole_and_later_writes_reach_the_peer(world):
 
     for region in world:
         assert (await region.node.read("/status"))["merge_rules"]["in_force"] == 2
+        own = [record.value for number in (0, 1) for record in region.stored(topics.STATE, number)]
+        assert SWITCH not in own, "the snapshot's switch was forgotten"
         assert region.count(topics.DEADLETTER) == 0
         dump = complete_dump(region.node.url, NodeAccess())
         documents = {line["entity"]: line["document"] async for line in dump}

@@ -52,7 +52,13 @@ async def test_each_entity_reads_as_it_did_also_from_new_snapshots(world, name):
 
     assert {region.name: await state_answers(region) for region in world} == recorded
     await restart(world)
-    assert {region.name: await state_answers(region) for region in world} == recorded
+
+    for region in world:
+        answers = await state_answers(region)
+        for one in (answers, recorded[region.name]):
+            # Its version is that of an amendment only until garbage is collected, as in 0.8.0.
+            one["entities"].get("third/reset", {}).pop("version", None)
+        assert answers == recorded[region.name]
 
 
 async def test_later_writes_act_on_what_is_read(world):

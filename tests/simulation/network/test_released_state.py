@@ -37,7 +37,7 @@ async def region():
     await load_cluster(cluster, FIFTH, "state")
     for partition, snapshot_offset in enumerate((8, 16, 9, 9)):
         cluster.truncate(topics.STATE, partition, snapshot_offset)
-    async with WebRegion(merge_rules=1, cluster=cluster) as region:  # it appends no switch
+    async with WebRegion(cluster=cluster) as region:
         yield region
 
 
@@ -77,7 +77,7 @@ async def test_receipts_of_batches_content_etags_and_probe_budgets_hold():
     budget = ProbeBudget(SettingsView(MemoryLog(cluster)), "us-east", lambda: "new")
     assert await budget.spent_bytes() == 3 << 20
 
-    async with WebRegion(merge_rules=1, cluster=cluster) as region:
+    async with WebRegion(cluster=cluster) as region:
         node = region.nodes[0]
         for key, amount, offset in (("in-snapshot", 1, 4), ("in-log", 10, 7)):
             batch = {"changes": [{"entity": f"vm-{n}", "add": {"/n": amount}} for n in range(6)]}

@@ -77,7 +77,9 @@ def test_its_members_and_leaders_share_the_work_with_ours(golden):
 
     led_by_old = assignment.decode_assignment(golden["owners"].encode(), [])
 
-    assert assignment.assign({"a": old, "b": new}, 2)["b"][:3] == led_by_old[:3]
+    ours = assignment.assign({"a": old, "b": new}, 2)["b"]
+    assert ours[:2] == led_by_old[:2]
+    assert ours.capabilities == led_by_old.capabilities | {assignment.MERGE_RULES_2}
 
 
 def test_the_notes_of_interrupted_moves_are_read_with_every_field():
