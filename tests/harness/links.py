@@ -8,8 +8,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
-from connectors.log import LogRecord, NewRecord
+from connectors.log import LogRecord, NewRecord, RecordRange
 from connectors.memory import MemoryCluster
+from schemas.amendments import SWITCH
 from streams import topics
 from streams.federation.peers import Peer, Peers
 from streams.links.io.dialler import run_sender
@@ -23,6 +24,7 @@ from streams.state.gossip.exchange import Exchange, ExchangeSettings
 from streams.state.gossip.receiving.kafka_fallback import KafkaFallback
 from streams.state.gossip.receiving.receiver import StateReceiver
 from streams.state.gossip.sending.sender import StateSender
+from streams.state.records.previews import Reviewed
 from streams.state.records.replication import Origin, read_origin
 from streams.state.repair.channel import VerifyClient, VerifyServer
 from streams.state.repair.digests import PeerDigests
@@ -33,6 +35,7 @@ from tests.harness.memory_region import (
     PARTITION_COUNT,
     MemoryRegion,
     in_background,
+    new_cluster,
 )
 from tests.harness.waiting import until
 from transport.aio.stream_pool import StreamSettings
@@ -47,8 +50,19 @@ PATIENT: Final = replace(SETTINGS, silence_ms=120_000)
 PATIENT_STREAMS: Final = StreamSettings(connect_ms=120_000)
 
 
+class UnreviewedSender(StateSender):
+    """Takes every record for reviewed. Amendments that are in the log still go ahead."""
+
+    def _ask_owner(self, held: RecordRange) -> Reviewed:
+        reviewed = super()._ask_owner(held)
+        return Reviewed(held.to_offset, reviewed.amendments_end if reviewed else 0)
+
+
 class Region(MemoryRegion):
     """A region in memory with a listener.
+
+    What `produce` appends are no changes, and nobody reviews them. So by default its log is empty
+    until it recovers or gets a change by `write`, and its sender waits for no verdict.
 
     Attributes:
         settings: Limits and timers of its links, where a test names no others.
@@ -56,7 +70,7 @@ class Region(MemoryRegion):
     """
 
     def __init__(self, name: str, cluster: MemoryCluster | None = None) -> None:
-        super().__init__(name, cluster)
+        super().__init__(name, cluster or new_cluster(is_switched=False))
         self.manager.loss_listeners.append(
             lambda p, _: self._retakes.append(asyncio.ensure_future(self._retake(p)))
         )
@@ -97,7 +111,7 @@ class Region(MemoryRegion):
 
     def state_sender(self, **settings: Any) -> Any:
         """Return the factory of a channel that sends this region's log."""
-        return partial(StateSender, self.make_exchange(**settings), self.log)
+        return partial(UnreviewedSender, self.make_exchange(**settings), self.log)
 
     def _end_all(self, reason: str) -> None:
         if self._receiver is not None:
@@ -135,6 +149,12 @@ class Region(MemoryRegion):
             self.log.gate.set()
             await receiver.stop()
             await asyncio.gather(*self._retakes)
+
+    async def write(self, *changes: Any) -> None:
+        for partition, (_, end) in enumerate(self.cluster.offsets(topics.STATE)):
+            if not end:
+                self.cluster.append(topics.STATE, partition, NewRecord(None, SWITCH))
+        await super().write(*changes)
 
     async def produce(self, count: int, *, value_bytes: int = 100) -> None:
         """Append records to every partition of the state topic."""
