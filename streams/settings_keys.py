@@ -92,6 +92,12 @@ class SettingPrefix(enum.StrEnum):
     RETIRED = ("retired/NODE/URL", _NOTE, "When a node stopped with no move unfinished")
 
     # State, tables and erasure
+    BEGINNING = (
+        "beginning/TOPIC_ID/NAME",
+        _NOTE,
+        "Left by releases up to 0.8.0, and no longer read",
+        _ALWAYS_KEPT,
+    )
     SURPLUS = (
         "surplus/PARTITION",
         _NOTE,
