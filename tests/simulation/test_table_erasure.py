@@ -13,7 +13,7 @@ from streams.state.admin.offset_reset import accept
 from streams.state.tables.declarations import Envelope
 from streams.state.tables.io.guard import OldRowGuard
 from streams.state.tables.stamps import WINDOW_MS
-from streams.topics import DEADLETTER, SETTINGS, STATE, TABLES
+from streams.topics import DEADLETTER, MERGED, SETTINGS, STATE, TABLES
 from tests.harness.erasures import carried_out, erase, finished, request_erasure, run_erase
 from tests.harness.simulated.tables import DAY_MS, TOPIC, event, sites
 
@@ -112,7 +112,7 @@ async def test_the_search_reads_avro_keys_and_dead_letters_and_ends_with_compact
     assert "orders is your topic" in printed
 
     east.produce(ann, None)
-    for topic in (TOPIC, OUTPUT):
+    for topic in (TOPIC, OUTPUT, MERGED):
         for partition in range(2):
             east.cluster.compact((topic, partition))
     _, report = await erase(east.region.node, ANN)
