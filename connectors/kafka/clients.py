@@ -29,12 +29,14 @@ from connectors.kafka.broker_connection import Connection
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.connections import CLOSE_S, FAILURES, shared_task
 from connectors.kafka.overrides import using
+from connectors.kafka.producer.numbering import NUMBER_REFUSALS, Numbering
 from connectors.kafka.protocol.error_codes import error_class, explain
 from connectors.retries import backoff_s
 
 FETCH_WAIT_MS: Final = 1_000
 TAKE_S: Final = 0.3  # to take what came; then the other partitions go on without it
 PAUSE_MAX_S: Final = 0.5  # a member must find its coordinator well within a session
+_ALL_REPLICAS: Final = -1  # as `acks`
 
 log = logging.getLogger("aiokafka")  # where aiokafka's client reports the same failures
 
@@ -144,13 +146,50 @@ class _ProduceHandler(SendProduceReqHandler):  # type: ignore[misc] # aiokafka i
         Errors=SimpleNamespace(**vars(errors) | {"for_code": error_class}),
     )
 
+    async def do(self, node_id: int) -> None:
+        try:
+            if self._sender.numbering is not None:
+                await self._sender.numbering.number(self._batches.values(), node_id)
+        except errors.KafkaError as error:
+            await self._put_back(error)
+        else:
+            await super().do(node_id)
+
+    async def _put_back(self, error: errors.KafkaError) -> None:
+        """Treat unsent batches as aiokafka treats those of a request that has failed."""
+        log.warning("Unable to get a producer id: %s", explain(error))
+        self._client.force_metadata_update()
+        await asyncio.sleep(PAUSE_MAX_S)
+        for batch in self._batches.values():
+            if self._can_retry(error, batch):
+                self._sender.put_back(batch)
+            else:
+                batch.failure(error)
+
+    def _can_retry(self, error: errors.KafkaError, batch: Any) -> bool:
+        if self._sender.numbering is not None and isinstance(error, NUMBER_REFUSALS):
+            self._sender.numbering.start_over(batch)
+            return not batch.expired()
+        return bool(super()._can_retry(error, batch))
+
 
 class _Sender(Sender):  # type: ignore[misc] # aiokafka is untyped
     _send_produce_req = using(Sender._send_produce_req, SendProduceReqHandler=_ProduceHandler)
 
+    def __init__(self, client: _Client, *, acks: int, txn_manager: Any, **options: Any) -> None:
+        super().__init__(client, acks=acks, txn_manager=txn_manager, **options)
+        is_ours_to_number = acks == _ALL_REPLICAS and txn_manager is None
+        self.numbering = Numbering(client) if is_ours_to_number else None
+
+    def put_back(self, batch: Any) -> None:
+        self._message_accumulator.reenqueue(batch)
+
 
 class Producer(AIOKafkaProducer):  # type: ignore[misc] # aiokafka is untyped
-    """Has our connections, and retries or names a refused batch by today's error codes."""
+    """Has our connections, and retries or names a refused batch by today's error codes.
+
+    With `acks="all"` it is idempotent, also without `enable_idempotence`: see `numbering`.
+    """
 
     _init = using(AIOKafkaProducer.__init__, AIOKafkaClient=_Client, Sender=_Sender)
 

@@ -74,7 +74,7 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
         self._has_broker = "broker" in settings
 
     def merged_topic(self) -> Any:
-        """Return the Faust topic of merged state, for `app.agent`. It needs `state.merged_topic`.
+        """Return the Faust topic of merged state, for `app.agent`.
 
         Each record key is an entity's id. Each value is a `MergedEntity`, also after a delete.
         """

@@ -65,7 +65,7 @@ class Change(faust.Record, serializer=CODEC, include_metadata=False):  # type: i
         add: The numbers to add to counters, by JSON Pointer.
         insert: Lists of members to insert into sets, by JSON Pointer.
         delete: Whether to delete the entity.
-        ttl_s: A lifetime in seconds, which every later write renews. Needs merge rules 2.
+        ttl_s: A lifetime in seconds, which every later write renews.
 
     Example:
         Change("vm-17", patch={"/power": "on"}, add={"/starts": 1})

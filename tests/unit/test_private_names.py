@@ -41,11 +41,11 @@ THEIRS = {
     " _md_update_fut _md_synchronizer _on_connection_closed get_random_node coordinator_lookup",
     MetadataRequest: "_allow_auto_topic_creation _CLASSES",
     AIOKafkaProducer: "_sender _message_accumulator",
-    Sender: "_send_produce_req",
-    SendProduceReqHandler: "handle_response",
+    Sender: "_send_produce_req _message_accumulator",
+    SendProduceReqHandler: "handle_response do _can_retry _batches _client _sender",
     MessageAccumulator: "_batches _pending_batches",
     BatchBuilder: "_buffer _closed _relative_offset _set_producer_state",
-    MessageBatch: "_drain_waiter",
+    MessageBatch: "_drain_waiter _builder",
     AIOKafkaConsumer: "start _coordinator _isolation_level"
     " _partition_assignment_strategy _subscription _max_poll_records _fetcher _client",
     Fetcher: "_prefetch_backoff _get_actions_per_node",
@@ -76,11 +76,12 @@ THEIRS = {
 # The files that reach into them, each with its own private names.
 OURS = {
     "connectors/kafka/clients.py": "_routes _connecting _load _connect _failure_count _settings"
-    " _init",
+    " _init _put_back",
     "connectors/kafka/broker_connection.py": "_replace_at_s _send_own _versions_of _transfer"
     " _connect_counting _send_untimed _report",
     "connectors/kafka/faust_transport.py": "_is_abort_marker _copy_outcome",
     "connectors/kafka/producer/batches.py": "_compressed _replace",
+    "connectors/kafka/producer/numbering.py": "_identity _sequences _numbered _new_identity",
     "connectors/kafka/producer/producers.py": "_give_up _end_waiting",
     "streams/ownership/io/rejoin.py": "",
     "streams/worker/faust_driver.py": "_has_room _create_member _as_record _is_round_small",
