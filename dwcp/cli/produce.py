@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 @click.command(
     epilog="""\b
 Each line is {"entity", "type", "document"}; type is optional, document null deletes.
+"ttl_s" sets a lifetime, or with null ends it. Other fields of POST /state are refused.
 A line with "typed_fields", as in a dump, also ends the counters, sets and lifetime that it lacks.
 Examples:
   dwcp produce --input vms.jsonl --bootstrap kafka.eu:9092
@@ -130,16 +131,22 @@ async def _write(
     plain_values: bool,
 ) -> "asyncio.Future[Any]":
     """Write one line; the future is done when all of it is durable."""
+    from schemas.lifetimes import TTL  # noqa: PLC0415 - `dwcp --help` stays fast
+
     try:
         if item.document is None:
             return await producer.delete(item.entity, entity_type=item.entity_type)
         fields = () if plain_values else item.typed_fields
         replaces = item.is_dumped and not plain_values
-        return await restorer.restore(
+        stored = await restorer.restore(
             item.entity, item.entity_type, item.document, fields, item.ttl_s, replaces=replaces
         )
+        if item.ends_lifetime:
+            ended = await producer.write_fields(item.entity, {TTL: None})
+            stored = asyncio.gather(stored, ended)
     except InvalidChangeError as error:
         raise InvalidChangeError("entity", item.entity, str(error)) from error
+    return stored
 
 
 class _Outcome:

@@ -5,8 +5,9 @@ One line is one change of one entity::
     {"time_ms": 1767225600000, "entity": "vm-17", "type": "vm", "document": {...}}
 
 `document` is null for a delete. `time_ms` and `type` are optional. `region` (optional) names the
-region that writes the change; without it `spread` chooses. Other keys are ignored, blank lines are
-skipped, order is kept whatever `time_ms` says.
+region that writes the change; without it `spread` chooses. `ttl_s` is as in `POST /state`, whose
+other fields are refused unless they are null. Other keys are ignored, blank lines are skipped,
+order is kept whatever `time_ms` says.
 """
 
 import os
@@ -23,6 +24,7 @@ from schemas.errors import ConfigError, InvalidChangeError
 from schemas.lifetimes import TTL, lifetime_deltas
 from schemas.text.decoding import TextError, decode_lines
 from schemas.text.strict_json import NumberError, parse_json
+from schemas.written_changes import CHANGE_FIELDS
 from streams.state.admin.backup import TypedField, parse_typed_field
 from streams.state.tables.formats import exact_json
 
@@ -32,6 +34,8 @@ BLANK_CHARS_MAX = 1 << 20
 
 _LINE_DEPTH = 2 * DEPTH_MAX + 2  # the line, the longest path, a set's list, its deepest member
 _TYPE_KEYS = ("type", "entity_type", "entitytype")
+_BASIC_KEYS = ("entity", "type", "document")
+_FURTHER_KEYS = (TTL, "typed_fields")
 _MAY_BE_ROUNDED = re.compile(r"\.(?:\d*0\b|\d{7})|\d(?:\d{8}\.|[eE][-+]?\d+\b)")
 
 
@@ -61,6 +65,8 @@ class EntityDocument:
     """Its lifetime, likewise."""
     is_dumped: bool = False
     """The line has `typed_fields`, if only an empty list, so it describes the whole entity."""
+    ends_lifetime: bool = False
+    """The line's `ttl_s` is null. Without that key, the entity keeps its lifetime."""
 
 
 def read_jsonl(source: str | os.PathLike[str] | Iterable[str | bytes]) -> Iterator[EntityDocument]:
@@ -141,10 +147,11 @@ def _file_lines(path: str) -> Iterator[str]:
 
 def _change_of(line: str, line_number: int) -> EntityDocument:
     fields = _object_of(line, line_number)
+    _refuse_unapplied(fields, line_number)
     # `type` is optional, but another spelling of it must not be ignored.
     if "type" not in fields and not any(key.strip().lower() in _TYPE_KEYS for key in fields):
         fields["type"] = ""
-    for name in ("entity", "type", "document"):
+    for name in _BASIC_KEYS:
         if name not in fields:
             _refuse(name, None, line_number, "the field is missing; add it, spelt exactly so")
     time_ms, region = fields.get("time_ms", 0), fields.get("region")
@@ -161,7 +168,6 @@ def _change_of(line: str, line_number: int) -> EntityDocument:
         _refuse("document", document, line_number, "give an object, or null for a delete")
     if region is not None and (not isinstance(region, str) or not region):
         _refuse("region", region, line_number, "give a region's name, or leave the field out")
-    typed = _typed_fields(fields.get("typed_fields", []), line_number)
     return EntityDocument(
         time_ms,
         fields["entity"],
@@ -169,10 +175,24 @@ def _change_of(line: str, line_number: int) -> EntityDocument:
         document and _with_digits(document, line),
         region,
         None,
-        typed,
-        _ttl_s(fields),
+        _typed_fields(fields, line_number),
+        _ttl_s(fields, line_number),
         is_dumped="typed_fields" in fields,
+        ends_lifetime=TTL in fields and fields[TTL] is None,
     )
+
+
+def _refuse_unapplied(fields: dict[str, Any], line_number: int) -> None:
+    """Refuse a field of a change that would be ignored. A struct writes its unused ones as null."""
+    for key, value in fields.items():
+        name = key.strip().lower()
+        if value is None or name in _BASIC_KEYS or key in _FURTHER_KEYS:
+            continue
+        if name in _FURTHER_KEYS:
+            _refuse(key, value, line_number, f"spell it {name}, or leave it out")
+        if name in CHANGE_FIELDS:
+            remedy = "a line puts or deletes a whole document: leave it out, or use POST /state"
+            _refuse(key, value, line_number, remedy)
 
 
 def _with_digits(document: dict[str, Any], line: str) -> dict[str, Any]:
@@ -184,17 +204,23 @@ def _with_digits(document: dict[str, Any], line: str) -> dict[str, Any]:
     return document if is_exact else WrittenDocument(document, text.decode())
 
 
-def _ttl_s(fields: dict[str, Any]) -> float | None:
-    """Return a line's lifetime. Any other value under that key is ignored, as other keys are."""
-    try:
-        return fields[TTL] if lifetime_deltas(fields) else None
-    except InvalidChangeError:
-        return None
+def _ttl_s(fields: dict[str, Any], line_number: int) -> float | None:
+    ttl_s: float | None = fields.get(TTL)
+    if ttl_s is not None:
+        try:
+            lifetime_deltas(fields)
+        except InvalidChangeError as error:
+            _refuse(TTL, ttl_s, line_number, error.remedy)
+    return ttl_s
 
 
-def _typed_fields(written: object, line_number: int) -> tuple[TypedField, ...]:
+def _typed_fields(fields: dict[str, Any], line_number: int) -> tuple[TypedField, ...]:
+    written = fields.get("typed_fields", [])
     if not isinstance(written, list):
         _refuse("typed_fields", written, line_number, "give a list, or leave the field out")
+    if written and fields["document"] is None:
+        remedy = "a delete takes none: leave them out, or give the document"
+        _refuse("typed_fields", written, line_number, remedy)
     try:
         return tuple(map(parse_typed_field, written))
     except InvalidChangeError as error:

@@ -14,9 +14,11 @@ import pytest
 from dwcp.demo.generator import Kind, generate
 from dwcp.inputs.documents import ENTITY_BYTES_MAX, EntityDocument, read_jsonl
 from schemas.errors import ConfigError, InvalidChangeError
+from schemas.written_changes import CHANGE_FIELDS
 
 REGIONS = ("ams", "iad", "sin")
 GOOD: dict[str, Any] = {"time_ms": 5, "entity": "vm-1", "type": "vm", "document": {"a": 1}}
+COUNTER = {"path": "/n", "type": "counter", "value": 1}
 
 
 def line(**changes: Any) -> str:
@@ -66,6 +68,20 @@ def test_big_integers_and_exact_floats_survive() -> None:
         (line(type=1), "type", "non-empty string"),
         (line(document=[]), "document", "an object, or null"),
         (line(document="x"), "document", "an object, or null"),
+        (line(document=None, patch={"/power": "on"}), "patch", "POST /state"),
+        (line(document=None, patch={}), "patch", "POST /state"),
+        (json.dumps({"entity": "vm-1", "patch": {"/power": "on"}}), "patch", "POST /state"),
+        (line(document=None, Patch={"/power": "on"}), "Patch", "POST /state"),
+        (line(add="/n=1"), "add", "'/n=1'"),
+        (line(ttl_s="300"), "ttl_s", "give seconds"),
+        (line(ttl_s=""), "ttl_s", "give seconds"),
+        (line(ttl_s=0), "ttl_s", "give seconds"),
+        (line(ttl_s=True), "ttl_s", "give seconds"),
+        (line(ttl_s=10**10), "ttl_s", "give seconds"),
+        (line(ttl_s=300, document=None), "ttl_s", "a delete takes no lifetime"),
+        (line(**{"TTL_S ": 300}), "TTL_S ", "spell it ttl_s"),
+        (line(Typed_Fields=[COUNTER]), "Typed_Fields", "spell it typed_fields"),
+        (line(typed_fields=[COUNTER], document=None), "typed_fields", "a delete"),
         (line(region=""), "region", "leave the field out"),
         (line(region=1), "region", "leave the field out"),
         (line(document={"a": float("nan")}), "number", "NaN"),
@@ -84,6 +100,30 @@ def test_a_bad_line_is_refused_with_field_value_line_and_remedy(
     assert caught.value.field == field
     assert "line 3: " in str(caught.value)
     assert says in str(caught.value)
+
+
+@pytest.mark.parametrize("name", sorted(CHANGE_FIELDS))
+def test_no_field_of_a_change_is_ignored(name: str) -> None:
+    with pytest.raises(InvalidChangeError) as caught:
+        list(read_jsonl([line(**{name: ["fits no field that is applied"]})]))
+
+    assert caught.value.field == name
+
+
+def test_a_struct_may_write_its_unused_fields_as_null() -> None:
+    unused = dict.fromkeys(CHANGE_FIELDS - GOOD.keys())
+
+    put, delete = read_jsonl([line(**unused), line(document=None, **unused)])
+
+    assert (put.document, delete.document) == ({"a": 1}, None)
+
+
+def test_a_document_may_have_the_keys_of_a_change() -> None:
+    document = dict.fromkeys(CHANGE_FIELDS, "mine")
+
+    (change,) = read_jsonl([line(document=document)])
+
+    assert (change.document, change.ttl_s) == (document, None)
 
 
 @pytest.mark.parametrize("name", ["entity", "document"])

@@ -5,6 +5,7 @@ import json
 
 import pytest
 
+from dwcp.cli.produce import _write
 from dwcp.inputs.documents import read_jsonl
 from streams import topics
 from streams.clear_text.entities import holds_clear_text
@@ -86,6 +87,20 @@ async def test_a_lifetime_survives_chained_patches_and_a_dump():
         lines = await node.lines("/state?expired=true")
 
     assert {line["entity"]: line["document"] for line in lines} == {"h": None, "copy": None}
+
+
+async def test_a_produced_line_ends_a_lifetime_as_a_posted_one_does():
+    lines = [put("kept", {}), put("ended", {}) | {"ttl_s": None}]
+    async with WebRegion() as region:
+        node = region.nodes[0]
+        restorer = DumpRestorer(node.log, node.producer, "eu-west")
+        for item in read_jsonl(map(json.dumps, lines)):
+            await node.write(put(item.entity, {}) | {"ttl_s": 60})
+            await (await _write(item, node.producer, restorer, plain_values=False))
+        await asyncio.sleep(1)
+        dumped = await node.lines("/state")
+
+    assert {line["entity"]: line.get("ttl_s") for line in dumped} == {"kept": 60, "ended": None}
 
 
 async def test_a_lifetime_is_no_clear_text(tmp_path):
