@@ -92,7 +92,7 @@ class PackedEntity:
 
     @property
     def places(self) -> tuple[int, ...]:
-        """Where the last writes stand in our topics, the oldest first; see `locations`."""
+        """Where the last writes stand in our topics, as `note_place` orders them."""
         count = (len(self._packed) - _HEAD_BYTES) // _PLACE.size
         return struct.unpack_from(f"<{count}q", self._packed, _HEAD_BYTES)
 
@@ -132,12 +132,18 @@ class PackedEntity:
         latest = self._latest  # without it, the only write that shows is the newest
         return latest is not None and latest[0] is not None and latest[0] > applied
 
-    def note_place(self, place: int) -> None:
-        """Remember where a write stands; the oldest of too many goes."""
+    def note_place(self, place: int, *, is_newest: bool) -> None:
+        """Remember where a write stands; see `locations`. The first of too many goes.
+
+        The newest stays last, so that a backlog of older writes does not push it out.
+        """
         packed = self._packed
         if len(packed) == _FULL_BYTES:
             packed = packed[:_HEAD_BYTES] + packed[_HEAD_BYTES + _PLACE.size :]
-        self._packed = packed + _PLACE.pack(place)
+        if is_newest or len(packed) == _HEAD_BYTES:
+            self._packed = packed + _PLACE.pack(place)
+        else:
+            self._packed = packed[: -_PLACE.size] + _PLACE.pack(place) + packed[-_PLACE.size :]
 
     def set_register(self, version: Version | None, document: str | None, its_hash: int) -> None:
         """Overwrite the document register, and nothing else."""

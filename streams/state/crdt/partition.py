@@ -196,11 +196,11 @@ class PartitionState:
                 if isinstance(error, UnknownBaseError):
                     outcome.wanted.append(wanted(change, error, stamp))
                 continue
+            is_newest = entity is not None and not entity.has_newer_than(version)
             if "steps" not in change:
                 is_late = change["change_id"].endswith(LATE)  # its stamp says nothing of delays
                 outcome.stamps.append(pack_stamp(time_ms) if is_late else stamp)
-                may_have_lost = entity is None or entity.has_newer_than(version)
-                if may_have_lost and (
+                if not is_newest and (
                     loser := superseded(self.entities[change["entity_id"]], change, version)
                 ):
                     losers = losers or []
@@ -208,7 +208,8 @@ class PartitionState:
             if entity is not None:
                 outcome.touched.append(entity)
                 at = offset if copy is None else copy
-                entity.note_place(pack_location(at, index, is_copy=copy is not None))
+                place = pack_location(at, index, is_copy=copy is not None)
+                entity.note_place(place, is_newest=is_newest and "steps" not in change)
         return losers
 
     def merge_rules(self, origin: str, offset: float = math.inf) -> int:

@@ -70,8 +70,9 @@ class StateView:
     async def last_writes(self, entity: Entity, count: int) -> list[LastWrite]:
         """Return an entity's last writes, the newest first."""
         partition = self.store.partition_of(entity.entity_id)
-        places = list(entity.places or ())[-count:] if count else []
-        return await last_writes(self._log, self.region, partition, places)
+        # Those that came last need not be the newest, so all are read.
+        writes = await last_writes(self._log, self.region, partition, entity.places)
+        return writes[:count]
 
     def set_regions(
         self, active: set[str], away: set[str], tentative: frozenset[str] = frozenset()

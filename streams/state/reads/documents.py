@@ -86,7 +86,7 @@ def write_json(write: LastWrite, view: StateView) -> dict[str, Any]:
         return value if view.opened is None else view.opened(change["entity_id"], value)
 
     shown: dict[str, Any] = {
-        "region": write.region,
+        "region": write.version.region,
         "writer": write.change_id.rpartition("/")[0] or write.change_id,
         "time_ms": write.time_ms,
         "operation": change["operation"],

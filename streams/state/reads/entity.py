@@ -8,7 +8,6 @@ from schemas.errors import DwcpError
 from schemas.tokens import Positions, join_all, write_token
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.expiry import Expiry
-from streams.state.crdt.packing import PLACES_MAX
 from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.view import StateView
 from streams.state.reads.documents import entity_detail, write_json
@@ -39,7 +38,7 @@ async def read_entity(
     if (entity := state.entities.get(entity_id)) is None:
         raise NotFoundError(entity_id, common)
     if version_count:
-        writes = await view.last_writes(entity, min(version_count, PLACES_MAX))
+        writes = await view.last_writes(entity, version_count)
         common["versions"] = [write_json(write, view) for write in writes]
     if not (shown := state.shown(entity)).is_visible:
         raise NotFoundError(entity_id, common | _absence_json(shown, state.expiry))

@@ -97,12 +97,12 @@ def hashes(state: PartitionState, keys: Collection[int]) -> dict[int, int]:
     return {key: found[key].rehashed() if key in found else 0 for key in keys}
 
 
-def last_writes(state: PartitionState, keys: Collection[int]) -> dict[int, int]:
-    """Return where the last write of each entity stands, of those that were written.
+def last_writes(state: PartitionState, keys: Collection[int]) -> dict[int, tuple[int, ...]]:
+    """Return where the last writes of each entity stand, of those that were written.
 
     Its hash does not tell whether somebody wrote: a member may come and go.
     """
-    return {key: one.places[-1] for key, one in find(state, keys).items() if one.places}
+    return {key: one.places for key, one in find(state, keys).items() if one.places}
 
 
 def pack(numbers: Iterable[int]) -> bytes:

@@ -64,10 +64,10 @@ class Checkpoint(NamedTuple):
 
     def precedes(self, entity: Entity) -> bool:
         """Tell whether an entity was written later."""
-        if not entity.places:
-            return False
-        offset, _, is_copy = unpack_location(entity.places[-1])
-        return offset >= (self.replica_offset if is_copy else self.own_offset)
+        return any(
+            offset >= (self.replica_offset if is_copy else self.own_offset)
+            for offset, _, is_copy in map(unpack_location, entity.places)
+        )
 
 
 def selection(book: Rulebook, key_space: str) -> Selection:

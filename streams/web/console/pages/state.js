@@ -186,7 +186,7 @@ function changes(write, before) {
 
 /** Two regions wrote at the same time: who won, and a way to want the other one. */
 function Conflict({ entity, version, writes: [one, other] }) {
-  const gapMs = one && other ? one.time_ms - other.time_ms : CONFLICT_MS;
+  const gapMs = one && other ? Math.abs(one.time_ms - other.time_ms) : CONFLICT_MS;
   if (gapMs >= CONFLICT_MS || one.region === other.region) return null;
   const [winner, loser] = one.region === version.region ? [one, other] : [other, one];
   const again = () => post("/state", { entity, document: loser.document });
@@ -232,7 +232,7 @@ function Versions({ entity }) {
         <tbody>
           ${versions.map(
             (one, i) => html`
-              <${Write} key=${`${one.time_ms} ${one.writer}`} write=${one} before=${versions[i + 1]} />`,
+              <${Write} key=${i} write=${one} before=${versions[i + 1]} />`,
           )}
         </tbody>
       </table>
