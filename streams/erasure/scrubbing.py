@@ -160,6 +160,18 @@ def without(
     return twin
 
 
+def without_retired(entity: Entity) -> Entity | None:
+    """Return a copy without the retired fields of merge rules 1; None if it has none."""
+    fields = Fields()
+    fields.update(item for item in entity.fields.items() if not entity.fields.is_retired(item[0]))
+    if len(fields) == len(entity.fields):
+        return None
+    twin = entity.with_fields(fields)
+    twin.bases = entity.bases
+    twin.normalise()
+    return twin
+
+
 def _as_step(write: Put | Patch) -> Step:
     if isinstance(write, Patch):
         return step("remove" if write.value.is_removed else "set", write.path, write.value.value)

@@ -15,7 +15,15 @@ from streams.erasure.finding import Finder
 from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.regions import Regions
 from streams.erasure.io.writing import write_scrubs
-from streams.erasure.scrubbing import Scrub, history, rescue, scrub, stale_origins, without
+from streams.erasure.scrubbing import (
+    Scrub,
+    history,
+    rescue,
+    scrub,
+    stale_origins,
+    without,
+    without_retired,
+)
 from streams.erasure.stamps import is_erasing, safe_level_ms
 from streams.state.crdt.entity import Entity
 from streams.state.partitions.partition import OwnedPartition
@@ -150,10 +158,25 @@ class PartitionSweeper:
             await asyncio.sleep(0)
         if has_written:
             await self._settle()
+        await in_time_slices(self._drop_retired(entity_ids))
         if entity_ids and self._owned.has_unsaved_merges:  # no log holds what was dropped in place
             await self._owned.snapshot()
             if self._owned.has_unsaved_merges:
                 raise NotYetError(f"partition {self._number} has yet to write its snapshot")
+
+    async def _drop_retired(self, entity_ids: Sequence[str]) -> None:
+        """No record empties a counter of merge rules 1, and collection would keep it for weeks.
+
+        Retired fields do not count in the fingerprint, so each region drops them by itself. It
+        must not while a write under those rules can still arrive, which would show them again.
+        """
+        if not self._state.has_switched(self._view.possible_origins):
+            return
+        for entity_id in entity_ids:
+            stored = self._state.entities.get(entity_id)
+            if stored is not None and (rest := without_retired(stored.unpacked())) is not None:
+                self._view.notify([self._state.replace(rest)])
+            await asyncio.sleep(0)
 
     async def _rescue_all(self, entity_ids: Sequence[str], due: Mapping[str, set[str]]) -> None:
         """Repeat fresh values above the stale writes that never come here, but go where ours do."""

@@ -216,6 +216,10 @@ class PartitionState:
         """Return the rules of an origin's record, by default of its next one."""
         return 2 if offset > self.switches.get(origin, math.inf) else 1
 
+    def has_switched(self, regions: Iterable[str]) -> bool:
+        """Tell whether all records of merge rules 1 have arrived from these regions."""
+        return all(self.vector.get(r, 0) > self.switches.get(r, math.inf) for r in regions)
+
     def note_switches(self, switches: Mapping[str, int]) -> None:
         """Learn of switches, from a log or a bucket. Of several in one log, the first counts."""
         for origin, offset in switches.items():
@@ -390,7 +394,7 @@ class PartitionState:
     def collect(self, bucket: int, regions: Collection[str]) -> None:
         """Drop the garbage of a bucket; see `horizon` and `streams.state.crdt.collection`."""
         horizon, vector = self.horizon(regions), self.vector
-        is_switched = all(vector.get(r, 0) > self.switches.get(r, math.inf) for r in regions)
+        is_switched = self.has_switched(regions)
         collected = [
             collect(entity, self._horizon_of(entity, horizon), vector, is_switched=is_switched)
             for entity in self.buckets[bucket]
