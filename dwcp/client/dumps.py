@@ -65,6 +65,7 @@ async def restore_dump(
 
     Raises:
         InvalidChangeError, ConfigError: The dump does not fit the region; nothing was written.
+        NotYetError: The region has to be upgraded first; no entity was written.
         NodeError, LogError: It is not done; a repeat continues.
     """
     held = await _digests(url, access)
@@ -101,7 +102,7 @@ async def restore_dump(
     replaced = sorted(wanted & held.keys())[:NAMED_MAX]
     if wanted:
         await _mark_tables(log, tables)
-        await _write((i for i in _items(path, config.region) if i.entity in wanted), config, log)
+        await _write(path, wanted, config, log)
         held = await _digests(url, access)
         if different := [i.entity for i in _items(path, config.region) if not _is_held(i, held)]:
             raise NodeError(
@@ -149,13 +150,19 @@ async def _mark_tables(log: Log, tables: Collection[str]) -> None:
         await asyncio.sleep(NOTICE_S)
 
 
-async def _write(items: Iterator[EntityDocument], config: RegionConfig, log: Log) -> None:
+async def _write(path: Path, wanted: Collection[str], config: RegionConfig, log: Log) -> None:
+    def items() -> Iterator[EntityDocument]:
+        return (item for item in _items(path, config.region) if item.entity in wanted)
+
     encryption = config.encryption.open(log, evicted=tuple)
     producer = StateProducer(log, region=config.region, name="restore", encryption=encryption)
     restorer = DumpRestorer(log, producer, config.region)
+    for item in items():
+        if item.document is not None:
+            await restorer.check(item.entity, item.typed_fields)
     async with encryption or contextlib.nullcontext(), producer:
         stored: list[asyncio.Future[Any]] = []
-        for item in items:
+        for item in items():
             name, kind, document = item.entity, item.entity_type, item.document
             try:
                 if document is None:

@@ -79,14 +79,8 @@ class DumpRestorer:
             InvalidChangeError: A value cannot be written.
             NotYetError: Its partition follows merge rules 1, which would give other values.
         """
+        await self.check(entity_id, fields, replaces=replaces)
         fields = shown_fields(fields)  # a hidden one would replace the rest
-        if replaces and self.read_error is None:
-            try:
-                await self._partition_of(entity_id)
-            except DwcpError as error:  # a login that may only write can restore plain documents
-                self.read_error = error
-        if fields or (replaces and entity_id in self._held):
-            await self._require_switch(entity_id)
         try:
             stored = await self._write_document(entity_id, entity_type, document, fields)
         except LogError as error:
@@ -101,6 +95,18 @@ class DumpRestorer:
             self._expiring.add(entity_id)
             stored.append(await self._producer.write_fields(entity_id, {TTL: ttl_s}))
         return stored[0] if len(stored) == 1 else asyncio.gather(*stored)
+
+    async def check(
+        self, entity_id: str, fields: Sequence[TypedField], *, replaces: bool = True
+    ) -> None:
+        """Read what `restore` needs, and raise its `LogError` or `NotYetError` without writing."""
+        if replaces and self.read_error is None:
+            try:
+                await self._partition_of(entity_id)
+            except DwcpError as error:  # a login that may only write can restore plain documents
+                self.read_error = error
+        if shown_fields(fields) or (replaces and entity_id in self._held):
+            await self._require_switch(entity_id)
 
     async def _write_document(
         self,
