@@ -130,13 +130,13 @@ class StateRegion(Region):
         count = self.settings["state"]["partition_count"]
         log = self.open_log()
         specs = topics.topic_specs(topics.TopicSettings(count))
-        await log.create_topics([spec for spec in specs if spec.name == topics.STATE])
-        producer = StateProducer(log, region=self.name, name="earlier")
-        for written in changes:
-            change = producer.draft(written) if "entity" in written else written
-            record = NewRecord(change["entity_id"].encode(), event(change))
-            await log.append(topics.STATE, partition_of(change["entity_id"], count), [record])
-            await pause_s(0.01)
+        await log.create_topics([s for s in specs if s.name in (topics.STATE, topics.REGION)])
+        async with StateProducer(log, region=self.name, name="earlier") as producer:
+            for written in changes:
+                change = producer.draft(written) if "entity" in written else written
+                record = NewRecord(change["entity_id"].encode(), event(change))
+                await log.append(topics.STATE, partition_of(change["entity_id"], count), [record])
+                await pause_s(0.01)
 
     async def move(self, partition, *, with_snapshot=False, leaves_zombie=False):
         """Rebalance a region of two nodes. A zombie never hears from its group again."""
@@ -244,9 +244,11 @@ def added_middleware(middleware, *, is_outermost=True):
     return patch.object(Guard, "add_to", add_both)
 
 
-async def hear(node, offset, change, ago_s=0.0):
-    """Let a change of region `us-east` arrive."""
+async def hear(node, offset, change, ago_s=0.0, *, is_switched=True):
+    """Let a change of region `us-east` arrive. Unless it `is_switched`, that still runs 0.8.0."""
     partition = node.manager.view.store.partition_of(change["entity_id"])
+    if is_switched:
+        node.manager.view.store.partitions[partition].note_switches({"us-east": -1})
     time_ms = Clock(round(-ago_s * 1_000))()
     headers = origin_headers(Origin("us-east", partition, offset))
     moved = event({**change, "origin_region": "us-east"})

@@ -15,13 +15,16 @@ LONG = pytest.mark.long("the other parameters, and simulation/test_erasure_model
 
 
 @contextlib.asynccontextmanager
-async def regions(names, *, edges=None, node_count=1, own=(), **sections):
+async def regions(names, *, edges=None, node_count=1, own=(), logged=(), **sections):
+    """`logged` has the changes that some regions have made under merge rules 1."""
     options = {"edges": edges, "node_count": node_count, "rare": Timers.BESIDE_STATE}
     async with web_world(list(names), **options) as world:
         for region in world:
             region.configure(state={"partition_count": 2})
             region.configure(**sections)
             region.configure(**dict(own).get(region.name, {}))
+        for name, changes in dict(logged).items():
+            await world[name].log_before_switch(*changes)
         await world.start()
         await asyncio.sleep(3)
         yield world

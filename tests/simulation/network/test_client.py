@@ -51,21 +51,25 @@ async def test_counters_sets_and_concurrent_fields(dwcp: Client | FakeClient) ->
     assert await read(dwcp, "vm", token) == {"starts": 3, "tags": ["b"], "owner": ["bob"]}
 
 
-async def test_counters_outlive_the_document(dwcp: Client | FakeClient) -> None:
+async def test_a_counter_follows_its_document(dwcp: Client | FakeClient) -> None:
     await dwcp.put("vm", {})
     token = await dwcp.add("vm", {"/n": 2})
     token = await dwcp.put("vm", {"n": 50, "x": 1}, token=token)
-    assert await read(dwcp, "vm", token) == {"n": 2, "x": 1}
+    assert await read(dwcp, "vm", token) == {"n": 50, "x": 1}
+    token = await dwcp.add("vm", {"/n": 1}, token=token)
+    assert await read(dwcp, "vm", token) == {"n": 51, "x": 1}
 
     token = await dwcp.patch("vm", {"/n": "two"}, token=token)
+    with pytest.raises(DwcpError) as refused:
+        await dwcp.add("vm", {"/n": 1}, token=token)
+    assert refused.value.reason == "Conflict"
     assert await read(dwcp, "vm", token) == {"n": "two", "x": 1}
-    token = await dwcp.add("vm", {"/n": 1}, token=token)
-    assert await read(dwcp, "vm", token) == {"n": 3, "x": 1}
 
     await dwcp.delete("vm")
-    token = await dwcp.patch("vm", {"/x": 2})  # nobody has put it again
-    assert await read(dwcp, "vm", token) is None
-    assert await read(dwcp, "vm", await dwcp.put("vm", {})) == {"n": 3}
+    with pytest.raises(DwcpError) as refused:
+        await dwcp.patch("vm", {"/x": 2})  # nobody has put it again
+    assert refused.value.reason == "EntityDeleted"
+    assert await read(dwcp, "vm", await dwcp.put("vm", {})) == {}
 
 
 async def test_a_read_has_a_token_for_the_next_one_and_the_last_writes(node: WebNode) -> None:

@@ -23,7 +23,7 @@ async def server():
 @pytest.fixture(params=["node", "fake"])
 async def dwcp(request):
     if request.param == "fake":
-        yield FakeClient(merge_rules=2)
+        yield FakeClient()
         return
     async with WebRegion() as region, Client(region.node.url) as dwcp:
         yield dwcp

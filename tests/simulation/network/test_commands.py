@@ -169,7 +169,7 @@ async def test_conditions_keys_and_filters_reach_the_node(node):
         assert (await state("patch", "b", "/host=h4", "--if-match", etag.strip('"')))[0] == code
         assert (await state("add", "c", "/n=1", "--idempotency-key", "k"))[0] == 0
     _, page = await state("dump", "--where", "/host=h3", "--after", "a", "--limit", "1")
-    _, (refusal,) = await state("add", "c", "/n=1", "--ttl-s", "30")
+    await state("add", "c", "/n=1", "--ttl-s", "30")
 
     assert [(line["entity"], line["document"]["n"]) for line in page] == [("c", 1)]
-    assert "ttl_s = 30: expiry needs state.merge_rules: 2" in refusal["error"]["message"]
+    assert (await node.read("/state/c"))["ttl_s"] == 30

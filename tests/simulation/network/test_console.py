@@ -1,12 +1,10 @@
 """The console's routes over a log in memory: entities, versions, dead letters, description."""
 
 import asyncio
-import time
 
 import pytest
 
 from connectors.log import NewRecord
-from schemas.clocks import pack_stamp
 from schemas.registry import encode_event
 from streams import topics
 from streams.state.records.replication import Origin, origin_headers
@@ -60,30 +58,33 @@ async def test_entities_are_found_page_by_page(node: WebNode) -> None:
 
 
 async def test_a_dead_letter_is_shown_and_replayed_once_its_reason_is_gone(node: WebNode) -> None:
-    ahead = {
+    foreign = {
         "change_id": "http/1",
         "entity_id": "late",
         "entity_type": "vm",
         "operation": "put",
         "document": '{"is":"well"}',
         "deltas": [],
-        "hybrid_timestamp": pack_stamp(time.time_ns() // 1_000_000 + 1_500),
-        "origin_region": REGION,
+        "hybrid_timestamp": None,
+        "origin_region": "west",
     }
-    batch = {"producer": "http", "changes": [ahead | {"hybrid_timestamp": None}, ahead]}
+    batch = {
+        "producer": "http",
+        "changes": [foreign | {"entity_id": "first", "origin_region": REGION}, foreign],
+    }
     await node.log.append(topics.STATE, 0, [NewRecord(b"late", encode_event("StateBatch", batch))])
     await until(lambda: bool(node.manager.context.letters.written), 5, "the dead letter")
 
     (letter,) = (await node.read("/deadletters"))["letters"]
     path = f"/deadletters/{letter['number']}"
     whole = await node.read(path)
+    count = node.region.count(topics.STATE)
     status_, plan = await node.post(f"{path}/replay?dry_run=true")
-    end = (await node.log.end_offsets(topics.STATE))[0]
 
-    assert (letter["reason"], letter["change_index"]) == ("ClockAhead", 1)
+    assert (letter["reason"], letter["change_index"]) == ("WrongRegion", 1)
     assert '{"is":"well"}' in str(whole["event"])
     assert (status_, plan) == (200, {"changes": 1, "is_dry_run": True})
-    assert end == 1, "a dry run writes nothing"
+    assert node.region.count(topics.STATE) == count, "a dry run writes nothing"
 
     assert await node.post(f"{path}/replay") == (200, {"changes": 1})
     await until(lambda: node.manager.view.store.get("late") is not None, 5, "the change")

@@ -132,30 +132,26 @@ async def test_a_put_waits_neither_for_an_open_transaction_nor_for_the_patches_t
 
 
 @pytest.mark.parametrize(
-    ("rules", "change", "expected"),
+    ("change", "expected"),
     [
-        (1, {"discard": {"/s": [2]}}, {"s": [1]}),
-        (1, {"insert": {"/s": [3]}}, {"s": [1, 2, 3]}),
-        (2, {"discard": {"/s": [2]}}, {"s": [1]}),
-        (2, {"insert": {"/s": [3]}}, {"s": [1, 2, 3]}),
-        (2, {"concurrent": {"/s": 3}}, {"s": [3]}),
-        (2, ADD, {"s": [1, 2], "n": 1}),
-        (2, {"ttl_s": 9}, {"s": [1, 2]}),
-        (2, {"document": None}, None),
+        ({"discard": {"/s": [2]}}, {"s": [1]}),
+        ({"insert": {"/s": [3]}}, {"s": [1, 2, 3]}),
+        ({"concurrent": {"/s": 3}}, {"s": [3]}),
+        (ADD, {"s": [1, 2], "n": 1}),
+        ({"ttl_s": 9}, {"s": [1, 2]}),
+        ({"document": None}, None),
     ],
 )
-async def test_every_operation_waits_for_its_token(rules, change, expected):
-    async with WebRegion(rules) as region:
-        writing = region.world.spawn(post(region, change | token_of_first_write(region)))
-        await asyncio.sleep(1)
-        assert not writing.done()
-        await hear(owner(region), 0, put_event("e", '{"s":[1,2]}', hybrid_timestamp=None), ago_s=2)
+async def test_every_operation_waits_for_its_token(region, change, expected):
+    writing = region.world.spawn(post(region, change | token_of_first_write(region)))
+    await asyncio.sleep(1)
+    assert not writing.done()
+    await hear(owner(region), 0, put_event("e", '{"s":[1,2]}', hybrid_timestamp=None), ago_s=2)
 
-        assert (await writing)[1].keys() == {"stored", "token"}
-        assert await region.document("e") == expected
+    assert (await writing)[1].keys() == {"stored", "token"}
+    assert await region.document("e") == expected
 
 
-@pytest.mark.parametrize("rules", [1, 2])
 @pytest.mark.parametrize(
     ("first", "second", "expected"),
     [
@@ -164,14 +160,13 @@ async def test_every_operation_waits_for_its_token(rules, change, expected):
         ({"concurrent": {"/s": 3}}, {"concurrent": {"/s": 4}}, [4]),
     ],
 )
-async def test_a_change_has_seen_the_earlier_ones_of_its_request(rules, first, second, expected):
-    async with WebRegion(rules) as region:
-        _, answer = await post(region, {"document": {"s": [1, 2]}})
-        changes = [{"entity": "e", **change} for change in (first, second)]
+async def test_a_change_has_seen_the_earlier_ones_of_its_request(region, first, second, expected):
+    _, answer = await post(region, {"document": {"s": [1, 2]}})
+    changes = [{"entity": "e", **change} for change in (first, second)]
 
-        await owner(region).post("/state", {"changes": changes, "token": answer["token"]})
+    await owner(region).post("/state", {"changes": changes, "token": answer["token"]})
 
-        assert await region.document("e") == {"s": expected}
+    assert await region.document("e") == {"s": expected}
 
 
 async def test_a_batch_whose_token_is_not_met_stores_nothing_at_any_node(region):
@@ -203,18 +198,16 @@ async def test_a_discard_during_a_cut_reaches_an_array_that_arrives_later(region
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("rules", [1, 2])
-async def test_counters_and_sets_go_on_during_a_cut(rules):
-    async with WebRegion(rules) as region:
-        token = token_of_first_write(region)
-        node = region.other(region.partition_of("e"))
-        _, first = await node.post("/state", {"entity": "e", "discard": {"/s": [1]}} | token)
-        async with asyncio.timeout(1):  # only the first one waits
-            _, second = await post(region, ADD | token)
-        await hear(owner(region), 0, patch("e", insert_member("/s", 1), insert_member("/s", 2)))
+async def test_counters_and_sets_go_on_during_a_cut(region):
+    token = token_of_first_write(region)
+    node = region.other(region.partition_of("e"))
+    _, first = await node.post("/state", {"entity": "e", "discard": {"/s": [1]}} | token)
+    async with asyncio.timeout(1):  # only the first one waits
+        _, second = await post(region, ADD | token)
+    await hear(owner(region), 0, patch("e", insert_member("/s", 1), insert_member("/s", 2)))
 
-        assert first["unreviewed"] == second["unreviewed"] == [0]
-        assert await region.document("e") == {"n": 1, "s": [2]}
+    assert first["unreviewed"] == second["unreviewed"] == [0]
+    assert await region.document("e") == {"n": 1, "s": [2]}
 
 
 @pytest.mark.parametrize("asked", [0, 1])
@@ -241,7 +234,7 @@ async def test_the_python_client_tells_an_unreviewed_write(region):
 
 @pytest.mark.parametrize("is_fake", [False, True])
 async def test_a_heartbeat_changes_the_etag_but_not_the_content_etag(region, is_fake):
-    async with FakeClient(merge_rules=2) if is_fake else Client(owner(region).url) as client:
+    async with FakeClient() if is_fake else Client(owner(region).url) as client:
 
         async def assert_outdated(etag):
             with pytest.raises(DwcpError) as refusal:

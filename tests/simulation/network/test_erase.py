@@ -47,10 +47,10 @@ async def test_counters_sets_and_concurrent_values_are_emptied(region):
     fields = {"add": {"/n": 2}, "insert": {"/tags": ["ill"]}, "concurrent": {"/by": "ann"}}
     code, report = await erased(region, fields, {"document": {"name": "Ann"}})
     assert (code, report["keys"], report["left"]) == (1, None, [])  # nothing was encrypted
-    assert [row["topic"] for row in report["readable"]] == [topics.STATE]
+    assert [row["topic"] for row in report["readable"]] == [topics.STATE, topics.MERGED]
 
     await region.node.write({"entity": SUBJECT, "document": {}})
-    assert region.shown(SUBJECT) == {"n": 0, "tags": [], "by": [None]}
+    assert region.shown(SUBJECT) == {}
 
 
 async def test_a_node_that_stores_no_requests_gets_the_deletes(region):
@@ -79,7 +79,7 @@ async def test_a_region_that_left_is_waited_for_and_one_that_was_evicted_is_not(
 
 
 async def test_an_expired_entity_is_erased_too():
-    async with one_region("eu", state={"merge_rules": 2}, rare=Timers.BESIDE_STATE) as region:
+    async with one_region("eu", rare=Timers.BESIDE_STATE) as region:
         await region.node.write({"entity": SUBJECT, "document": {"name": "Ann"}, "ttl_s": 1})
         await asyncio.sleep(2)
         assert await region.document(SUBJECT) is None

@@ -72,7 +72,8 @@ async def test_a_date_that_is_unknown_is_said_to_be(retention_days, denied, reas
 
         assert (code, report["gone_by_s"], region.shown(ANN)) == (1, None, None)
         assert reason in line_after(printed, f"still readable in a: {topics.STATE}")
-        assert "UTC" not in printed
+        merged_line = line_after(printed, f"still readable in a: {topics.MERGED}")
+        assert "UTC" not in printed.replace(merged_line, "")
 
 
 async def test_a_dry_run_only_asks_for_the_search():
@@ -92,7 +93,10 @@ async def test_a_dry_run_only_asks_for_the_search():
             code, report = await dry_run(region)
 
             assert requests == [("GET", "/keys/remains"), ("GET", "/state")]
-            assert (code, [row["topic"] for row in report["readable"]]) == (1, [topics.STATE])
+            assert (code, [row["topic"] for row in report["readable"]]) == (
+                1,
+                [topics.STATE, topics.MERGED],
+            )
             assert await region.document(ANN) == OLD
             assert (await run_erase(region.node, "no-subject", "--dry-run"))[0] == 3
 

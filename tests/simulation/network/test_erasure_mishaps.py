@@ -28,7 +28,6 @@ from tests.harness.simulated.erasure_regions import (
     LONG,
     NEW,
     OLD,
-    both_rules,
     documents,
     isolate,
     regions,
@@ -46,9 +45,8 @@ def held_text(region):
 
 
 @pytest.mark.long
-@both_rules
-async def test_the_document_that_patches_build_on_is_erased(rules):
-    async with regions("ab", rules) as world:
+async def test_the_document_that_patches_build_on_is_erased():
+    async with regions("ab") as world:
         a, b = world
         await write(b, document=OLD | CHART)
         await asyncio.sleep(1)
@@ -188,10 +186,9 @@ async def test_a_new_write_outlasts_the_loss_of_its_log_while_the_request_is_ope
         assert await documents(world) == [NEW | {"tags": ["new"]}] * 2
 
 
-@both_rules
-async def test_a_late_region_erases_an_old_write_whose_offset_is_used_again(rules):
+async def test_a_late_region_erases_an_old_write_whose_offset_is_used_again():
     uncompared = {"key_spaces": {"patients": ["a", "b"]}}  # or anti-entropy would bring the delete
-    async with regions("ab", rules, residency=uncompared) as world:
+    async with regions("ab", residency=uncompared) as world:
         a, _ = world
         ends = log_end(a)
         await write(a, document=OLD)
@@ -210,9 +207,8 @@ async def test_a_late_region_erases_an_old_write_whose_offset_is_used_again(rule
         assert await documents(world) == [None, None]
 
 
-@both_rules
-async def test_an_erasure_is_repeated_where_a_log_has_lost_its_deletes(rules):
-    async with regions("a", rules) as world:
+async def test_an_erasure_is_repeated_where_a_log_has_lost_its_deletes():
+    async with regions("a") as world:
         a = world["a"]
         await write(a, document=OLD)
         await a.node.manager.get(a.partition_of(ANN)).snapshot()
@@ -343,13 +339,12 @@ async def test_a_consensus_log_that_begins_after_an_erasure_keeps_its_keys(monke
 
 
 @pytest.mark.long
-@both_rules
 @pytest.mark.parametrize(
     "late_change", [{"document": OLD}, pytest.param({"document": None}, marks=LONG)]
 )
-async def test_a_new_write_outlasts_a_stale_one_that_its_region_never_gets(rules, late_change):
+async def test_a_new_write_outlasts_a_stale_one_that_its_region_never_gets(late_change):
     own = {name: {"residency": {"key_spaces": {"patients": ["c"]}}} for name in "ab"}
-    async with regions("abc", rules, own=own) as world:
+    async with regions("abc", own=own) as world:
         a, b, _ = world
         isolate(world, "b")
         await carried_out(a, await request_erasure(a.node, ANN))

@@ -1,6 +1,7 @@
 """An erasure is a request that every region carries out once, whatever has happened meanwhile."""
 
 import asyncio
+import contextlib
 import json
 from unittest.mock import patch
 
@@ -9,24 +10,38 @@ import pytest
 from connectors.log import NewRecord
 from connectors.timing import wall_ms
 from schemas.clocks import pack_stamp
+from schemas.field_writes import add_to_field
 from streams import topics
 from streams.erasure.io import eraser
 from streams.erasure.io.ledger import PREFIX
 from streams.ownership.assignment import ERASES
+from streams.state.crdt.entity_records import entity_record
 from tests.harness.erasures import carried_out, erase, finished, request_erasure
 from tests.harness.events import event, put
+from tests.harness.events import patch as patch_event
 from tests.harness.simulated.erasure_regions import (
     ANN,
     LONG,
     NEW,
     OLD,
-    both_rules,
     documents,
     isolate,
     regions,
     write,
 )
-from tests.harness.web_node import ON, encrypted
+from tests.harness.web_node import ON, encrypted, hear, silent_peers
+
+before_and_after_the_switch = pytest.mark.parametrize("is_old", [True, False], ids=["old", "new"])
+
+
+@contextlib.asynccontextmanager
+async def holding(names, changes, *, is_old, **options):
+    """Run regions that have made these changes of the subject; old ones under merge rules 1."""
+    written = {name: [{"entity": ANN, **one} for one in some] for name, some in changes.items()}
+    async with regions(names, logged=written if is_old else {}, **options) as world:
+        for name, some in () if is_old else written.items():
+            await world[name].node.write(*some)
+        yield world
 
 
 def stages(report):
@@ -41,6 +56,10 @@ def topics_with(region, text):
         for record in region.stored(topic, partition)
         if text.encode() in (record.key or b"") + (record.value or b"")
     }
+
+
+def held(region):
+    return region.node.manager.view.store.get(ANN).unpacked()
 
 
 async def warnings(region):
@@ -72,9 +91,8 @@ async def test_a_region_that_gets_no_deletes_erases_and_is_searched(restriction)
 
 
 @pytest.mark.long
-@both_rules
-async def test_a_region_that_returns_during_the_wait_loses_its_writes_and_keys(tmp_path, rules):
-    async with regions("ab", rules, **encrypted(tmp_path, "patients")) as world:
+async def test_a_region_that_returns_during_the_wait_loses_its_writes_and_keys(tmp_path):
+    async with regions("ab", **encrypted(tmp_path, "patients")) as world:
         world.cut("a", "b")
         await write(world["b"], document=OLD)
         ciphertext = world["b"].shown(ANN)
@@ -130,14 +148,11 @@ async def test_a_request_outlives_its_node_and_its_region():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("rules", "is_encrypted"),
-    [(2, False), *(pytest.param(*case, marks=LONG) for case in ((1, False), (1, True), (2, True)))],
-)
-async def test_what_is_written_anew_outlasts_a_later_stale_write(tmp_path, rules, is_encrypted):
+@pytest.mark.parametrize("is_encrypted", [False, pytest.param(True, marks=LONG)])
+async def test_what_is_written_anew_outlasts_a_later_stale_write(tmp_path, is_encrypted):
     sections = encrypted(tmp_path, "patients") if is_encrypted else {}
     keys_s = 8 if is_encrypted else 0.5  # until all regions can read a write
-    async with regions("abc", rules, **sections) as world:
+    async with regions("abc", **sections) as world:
         a, b, c = world
         for entity in (ANN, f"{ANN}/visit"):
             await write(a, entity, document=OLD)
@@ -165,9 +180,8 @@ async def test_what_is_written_anew_outlasts_a_later_stale_write(tmp_path, rules
 
 
 @pytest.mark.long
-@both_rules
-async def test_an_absence_beyond_the_retention_spares_the_same_writes(rules):
-    async with regions("ab", rules) as world:
+async def test_an_absence_beyond_the_retention_spares_the_same_writes():
+    async with regions("ab") as world:
         a, b = world
         world.cut("a", "b")
         await carried_out(a, await request_erasure(a.node, ANN))
@@ -190,13 +204,12 @@ async def test_an_absence_beyond_the_retention_spares_the_same_writes(rules):
 
 
 @pytest.mark.long
-@both_rules
-async def test_a_copy_goes_although_deletes_are_withheld_now_and_its_id_stays_put(rules):
+@before_and_after_the_switch
+async def test_a_copy_goes_although_deletes_are_withheld_now_and_its_id_stays_put(is_old):
     only_b = {"a": {"residency": {"key_spaces": {"patients": ["b"]}}}}
-    async with regions("abc", rules, own=only_b) as world:
+    changes = [{"document": OLD}, {"add": {"/n": 2}, "insert": {"/tags": ["Old"]}}]
+    async with holding("abc", {"a": changes}, is_old=is_old, own=only_b) as world:
         a, b, c = world
-        await write(a, document=OLD)
-        await write(a, add={"/n": 2}, insert={"/tags": ["Old"]})
         assert (await documents(world))[1] == OLD | {"n": 2, "tags": ["Old"]}
         await a.restart(residency={"key_spaces": {"patients": []}})
 
@@ -212,7 +225,7 @@ async def test_a_copy_goes_although_deletes_are_withheld_now_and_its_id_stays_pu
 
 async def test_all_nodes_erase_entities_keys_and_locks_across_a_change_of_owner():
     consensus = ON | {"scopes": {"shared": "global"}}
-    async with regions("ab", 2, node_count=2, consensus=consensus) as world:
+    async with regions("ab", node_count=2, consensus=consensus) as world:
         a, b = world
         await b.elected()
         entities = [f"{ANN}/{number}" for number in range(8)]
@@ -327,9 +340,8 @@ async def test_a_request_is_followed_only_with_its_subject():
         assert (status, "request" in json.dumps(body)) == (400, True)
 
 
-@both_rules
-async def test_a_write_in_an_open_transaction_is_waited_for_and_erased(rules):
-    async with regions("a", rules) as world:
+async def test_a_write_in_an_open_transaction_is_waited_for_and_erased():
+    async with regions("a") as world:
         region = world["a"]
         tp = (topics.STATE, region.partition_of(ANN))
         region.cluster.open_transactions[tp] = region.cluster.offsets(topics.STATE)[tp[1]][1]
@@ -344,14 +356,15 @@ async def test_a_write_in_an_open_transaction_is_waited_for_and_erased(rules):
 
 
 @pytest.mark.long("test_erase.py and simulation/test_erasure_model.py")
-async def test_a_lost_region_s_share_of_a_counter_goes_once_it_is_evicted():
-    async with regions("abc") as world:
+@before_and_after_the_switch
+async def test_a_lost_region_s_share_of_a_counter_goes_and_its_eviction_ends_the_wait(is_old):
+    shares = {name: [{"add": {"/n": amount}}] for amount, name in enumerate("abc", 1)}
+    async with holding("abc", shares, is_old=is_old) as world:
         a, b, c = world
-        for amount, region in enumerate(world, 1):
-            await write(region, add={"/n": amount})
         assert await documents(world) == [{"n": 6}] * 3
         c.kill()
-        assert (await erase(a.node, ANN, 5))[1]["left"] == [{"entity": ANN, "merged": {"/n": 3}}]
+        _, report = await erase(a.node, ANN, 5)
+        assert (report["left"], report["waiting"]) == ([], ["c"])
 
         for region in (a, b):
             await region.node.post("/federation/evict", {"region": "c"})
@@ -363,15 +376,59 @@ async def test_a_lost_region_s_share_of_a_counter_goes_once_it_is_evicted():
             assert [await one.node.lines("/state?merged=true") for one in (a, b)] == [[], []]
 
 
+@pytest.mark.long_except("later0")
+@pytest.mark.parametrize(
+    "later", [{"add": {"/n": 1}, "insert": {"/tags": ["Old too"]}}, {"document": None}, {}]
+)
+async def test_fields_from_before_the_switch_are_erased_for_good(later):
+    def fields(name):
+        text = f"Old in {name}"
+        return {"add": {"/n": 4711}, "insert": {"/tags": [text]}, "concurrent": {"/by": text}}
+
+    changes = {"a": [{"document": OLD}, fields("a")], "b": [fields("b")]}
+    async with holding("ab", changes, is_old=True) as world:
+        a, b = world
+        both = ["Old in a", "Old in b"]
+        assert await documents(world) == [OLD | {"n": 9422, "tags": both, "by": both}] * 2
+        assert "counter" in {kind for _, kind in held(b).fields}  # the type of merge rules 1
+        if later:
+            await write(b, **later)
+
+        _, report = await erase(a.node, ANN, 30)
+        await b.restart()
+
+        assert (report["waiting"], report["left"]) == ([], [])
+        assert await documents(world) == [None, None]
+        for region in world:
+            assert await region.node.lines("/state?merged=true") == []
+            assert "Old" not in str(entity_record(held(region), {}))
+        await write(a, document={})
+        await write(a, add={"/n": 1}, insert={"/tags": ["new"]})
+        assert await documents(world) == [{"n": 1, "tags": ["new"]}] * 2
+
+
+async def test_an_old_counter_is_reported_as_long_as_a_region_may_add_to_it():
+    changes = {"a": [{"add": {"/n": 1}}]}
+    async with holding("a", changes, is_old=True, **silent_peers("us-east")) as (a,):
+        await hear(a.node, 0, patch_event(ANN, add_to_field("/n", 2)), is_switched=False)
+
+        _, report = await erase(a.node, ANN, 3)
+        assert report["left"] == [{"entity": ANN, "merged": {"/n": 3}}]
+        assert await a.document(ANN) is None
+
+        await a.node.post("/federation/evict", {"region": "us-east"})
+        await finished([a])
+        assert await a.node.lines("/state?merged=true") == []
+
+
 async def test_a_region_that_has_never_held_state_confirms():
     async with regions("ab", own={"b": {"state": {"enabled": False}}}) as world:
         _, report = await erase(world["a"].node, ANN, 20)
         assert stages(report) == {"a": "confirmed", "b": "confirmed"}
 
 
-@pytest.mark.parametrize("rules", [1, 2])
-async def test_a_producers_stamp_that_looks_like_an_erasures_wins_if_it_is_later(rules):
-    async with regions("ab", rules) as world:
+async def test_a_producers_stamp_that_looks_like_an_erasures_wins_if_it_is_later():
+    async with regions("ab") as world:
         a, b = world
         await write(a, document=OLD)
         await erase(a.node, ANN, 30)

@@ -29,9 +29,9 @@ def add(entity="e"):
     return {"entity": entity, "add": {"/n": 1}}
 
 
-@pytest.fixture(params=[1, 2])
-async def region(request):
-    async with WebRegion(request.param) as region:
+@pytest.fixture
+async def region():
+    async with WebRegion() as region:
         yield region
 
 
@@ -83,7 +83,6 @@ async def test_a_repeat_finds_an_original_that_is_under_way_or_not_applied(regio
     assert answers[0][1]["stored"] == answers[1][1]["stored"] != [None]
 
 
-@pytest.mark.long_except("1")
 async def test_a_zombie_does_not_refuse_what_its_successor_has_stored(region, monkeypatch):
     zombie = region.owner(partition := region.partition_of("e"))
     await zombie.post("/state", put("e", {"disks": [1]}), ABSENT)
@@ -283,6 +282,7 @@ BAD_GUARDS = [
 
 
 async def test_a_guard_that_cannot_be_kept_is_refused(node):
+    count = node.region.count(topics.STATE)
     for headers, body in BAD_GUARDS:
         status, answer = await node.post("/state", body, headers)
 
@@ -290,4 +290,4 @@ async def test_a_guard_that_cannot_be_kept_is_refused(node):
             400,
             next(iter(headers), "guarded"),
         )
-        assert node.region.count(topics.STATE) == 0
+        assert node.region.count(topics.STATE) == count

@@ -19,11 +19,10 @@ HOST = put("h", {"cpus": 8}) | {"ttl_s": 5}
 
 
 @pytest.mark.parametrize(
-    ("merge_rules", "change"),
-    [(1, {}), (2, {"document": None}), *((2, {"ttl_s": s}) for s in (0, "5", True, 10**400))],
+    "change", [{"document": None}, *({"ttl_s": s} for s in (0, "5", True, 10**400))]
 )
-async def test_a_lifetime_that_cannot_be_kept_stores_nothing(merge_rules, change):
-    async with WebRegion(merge_rules) as region:
+async def test_a_lifetime_that_cannot_be_kept_stores_nothing(change):
+    async with WebRegion() as region:
         changes = [*(put(name, {}) for name in "abcd"), HOST | change]
         status, body = await region.nodes[0].post("/state", {"changes": changes})
         await asyncio.sleep(1)

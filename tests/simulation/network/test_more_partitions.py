@@ -4,13 +4,15 @@ import asyncio
 import contextlib
 import json
 from random import Random
+from unittest.mock import AsyncMock
 
 import pytest
 
 from dwcp.client.dumps import complete_dump, restore_dump
 from dwcp.client.http import NodeAccess
-from schemas.errors import ConfigError, InvalidChangeError, NodeError
+from schemas.errors import ConfigError, InvalidChangeError, NodeError, NotYetError
 from streams import topics
+from streams.state.partitions.amender import Amender
 from tests.harness.growing import LATER_WRITE, RESIDENCY, WRITES, assert_expected
 from tests.harness.random_changes import any_change
 from tests.harness.simulated.nodes.seams import Timers
@@ -45,16 +47,18 @@ class Federation:
 
 @pytest.fixture
 async def federation(tmp_path):
-    """Starts one, after the previous one has ended."""
+    """Starts one, after the previous one has ended. `logged` writes follow merge rules 1."""
 
-    async def start(partition_count, merge_rules=2, **residencies):
+    async def start(partition_count, logged=(), **residencies):
         await stack.aclose()
         residencies = residencies or {"eu": RESIDENCY, "us": RESIDENCY}
         world = await stack.enter_async_context(web_world(residencies, Timers.BESIDE_STATE))
-        state = {"partition_count": partition_count, "merge_rules": merge_rules}
+        state = {"partition_count": partition_count}
         for name, residency in residencies.items():
             world[name].configure(state=state, residency=residency)
         world["eu"].configure(**encrypted(tmp_path, "secrets"))
+        for name, change in logged:
+            await world[name].log_before_switch(change)
         await world.start()
         await asyncio.sleep(2)
         return Federation(world, tmp_path)
@@ -63,16 +67,13 @@ async def federation(tmp_path):
         yield start
 
 
-RULES = pytest.mark.parametrize(("old_rules", "new_rules"), [(1, 1), (1, 2), (2, 2)])
-
-
 @pytest.mark.long
-@RULES
-async def test_each_region_gets_what_it_had(federation, old_rules, new_rules):
-    old = await federation(1, old_rules)
-    await old.write(*WRITES)
+@pytest.mark.parametrize("old_count", [0, 2, 10], ids="{} before the switch".format)
+async def test_each_region_gets_what_it_had(federation, old_count):
+    old = await federation(1, WRITES[:old_count])
+    await old.write(*WRITES[old_count:])
     await old.dump()
-    new = await federation(3, new_rules)
+    new = await federation(3)
 
     with pytest.raises(InvalidChangeError, match=r"secrets/1.*ciphertext.*Nothing was written"):
         await new.restore("us")
@@ -88,15 +89,16 @@ async def test_each_region_gets_what_it_had(federation, old_rules, new_rules):
 
 
 @pytest.mark.long
-@RULES
-async def test_any_entity_is_restored(federation, old_rules, new_rules):
-    old = await federation(1, old_rules, eu={})
+@pytest.mark.parametrize("old_count", [0, 60, 120], ids="{} before the switch".format)
+async def test_any_entity_is_restored(federation, old_count):
     dice = Random(1)
-    for number in range(120):
-        await old.nodes["eu"].post("/state", {"entity": f"vm/{number % 20}"} | any_change(dice))
+    changes = [{"entity": f"vm/{number % 20}"} | any_change(dice) for number in range(120)]
+    old = await federation(1, [("eu", change) for change in changes[:old_count]], eu={})
+    for change in changes[old_count:]:
+        await old.nodes["eu"].post("/state", change)
     await old.dump()
     old_lines = await old.lines("eu")
-    new = await federation(3, new_rules, eu={})
+    new = await federation(3, eu={})
 
     assert [await new.restore("eu") > 0 for _ in range(2)] == [True, False]
     dumps = old_lines, await new.lines("eu")
@@ -138,6 +140,44 @@ async def test_a_dump_that_does_not_fit_the_region_changes_nothing(federation):
     with pytest.raises(ConfigError, match=r"lacks entities that eu has \(1, such as vm/gone\)"):
         await regions.restore("eu")
     assert await regions.lines("eu") == before
+
+
+def earlier(**change):
+    return "eu", {"entity": "vm/1", **change}
+
+
+async def test_a_restore_replaces_the_fields_from_before_the_switch(federation):
+    dumped = earlier(add={"/n": 5}, insert={"/tags": ["a"]}, concurrent={"/by": "ann"})
+    old = await federation(1, [dumped], eu={})
+    await old.dump()
+    other = earlier(add={"/n": 2, "/x/m": 1}, insert={"/tags": ["b"]}, concurrent={"/by": "bob"})
+    new = await federation(1, [other], eu={})
+
+    assert [await new.restore("eu") for _ in range(2)] == [1, 0]
+
+    await new.write(("eu", LATER_WRITE))
+    document = await new.world["eu"].document("vm/1")
+    assert document == {"n": 6, "tags": ["a", "c"], "by": ["ann"]}
+
+
+@pytest.mark.parametrize("counter_is_in", ["dump", "region"])
+async def test_a_log_without_a_switch_takes_no_part_of_a_dump_that_concerns_counters(
+    federation, monkeypatch, counter_is_in
+):
+    changes = [earlier(add={"/n": 5}), earlier(document={})]
+    dumped, held = changes if counter_is_in == "dump" else changes[::-1]
+    old = await federation(1, eu={})
+    await old.write(("eu", {"entity": "a/plain", "document": {}}), dumped)
+    await old.dump()
+    assert (await old.lines("eu"))[0]["entity"] == "a/plain"
+    monkeypatch.setattr(Amender, "switch", AsyncMock())  # as a node of 0.8.0
+    new = await federation(1, [held], eu={})
+    before = await new.lines("eu")
+
+    with pytest.raises(NotYetError, match=r"'vm/1'.* follows merge rules 1.* upgrade"):
+        await new.restore("eu")
+
+    assert await new.lines("eu") == before
 
 
 async def test_a_restore_does_not_pass_on_what_its_origin_withholds(federation):

@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from schemas.clocks import pack_stamp
 from schemas.errors import LogUnavailableError, OutcomeUnknownError
 from schemas.field_writes import insert_member
 from schemas.partitioning import partition_of
@@ -38,24 +37,23 @@ async def shown(node, change):
 @pytest.mark.parametrize("small", [OURS, THEIRS])
 @pytest.mark.parametrize("path", ["/state", "/state?dry_run=true"])
 async def test_a_change_that_is_too_large_stores_none(two_nodes, small, large, path):
+    count = two_nodes[0].region.count(topics.STATE)
+
     status, body = await two_nodes[0].post(path, {"changes": [add(small), put(large, LARGE)]})
 
     assert (status, body["error"]["reason"]) == (413, "RecordTooLarge")
     assert large in body["error"]["message"]
     assert (body["stored"], body["maybe_stored"]) == ([None, None], [])
-    assert two_nodes[0].region.count(topics.STATE) == 0
+    assert two_nodes[0].region.count(topics.STATE) == count
 
 
 @pytest.mark.parametrize("asked", [0, 1])
 async def test_a_refusal_by_one_owner_stores_nothing_at_the_other(two_nodes, asked):
-    clock = Clock(HOUR_MS)
-    future = put_event(THEIRS, hybrid_timestamp=pack_stamp(clock()))
-    await hear(two_nodes[1], 0, future, ago_s=-3_600)
+    await two_nodes[1].write(put(THEIRS, None))
 
-    status, body = await two_nodes[asked].post("/state", {"changes": [add(OURS), put(THEIRS, {})]})
+    status, body = await two_nodes[asked].post("/state", {"changes": [add(OURS), add(THEIRS)]})
 
-    assert (status, body["error"]["reason"]) == (503, "ClockTooFar")
-    assert "state.merge_rules: 2" in body["error"]["message"]
+    assert (status, body["error"]["reason"]) == (409, "EntityDeleted")
     assert (await two_nodes[0].get(f"/state/{OURS}"))[0] == 404
 
 
@@ -131,29 +129,18 @@ async def test_writes_take_effect_whatever_the_nodes_clock_says_or_said(monkeypa
             assert await shown(node, put("e", {"n": n})) == {"n": n}
 
 
-async def test_after_a_jump_of_the_broker_counters_and_sets_go_on_and_a_put_is_refused():
+@pytest.mark.parametrize("is_marked", [False, True])
+async def test_after_a_jump_of_the_broker_every_write_takes_effect(is_marked):
     broker = Clock(HOUR_MS)
     async with one_node(cluster=new_cluster(clock=broker)) as node:
         await node.write(put("e", {}))
         broker.ahead_ms = 0
+        if is_marked:  # or the node finds out by the first append
+            await asyncio.sleep(1)
+            await node.maintenance.mark_time()
 
-        for _ in range(2):  # the first finds out by its append, the second beforehand
-            status, body = await node.post("/state", put("e", {"lost": True}))
-            assert (status, body["error"]["reason"]) == (503, "ClockTooFar")
+        for turn in range(2):
+            assert await shown(node, put("e", {"turn": turn})) == {"turn": turn}
         change = add("e") | {"insert": {"/tags": ["a"]}}
-        assert await shown(node, change) == {"n": 1, "tags": ["a"]}
+        assert await shown(node, change) == {"turn": 1, "n": 1, "tags": ["a"]}
         assert await shown(node, put("other", {"n": 1})) == {"n": 1}
-
-
-async def test_once_a_mark_has_shown_the_corrected_clock_a_refusal_stores_nothing():
-    broker = Clock(HOUR_MS)
-    async with one_node(cluster=new_cluster(clock=broker)) as node:
-        await node.write(put("e", {}))
-        broker.ahead_ms = 0
-        await asyncio.sleep(1)
-        await node.maintenance.mark_time()
-
-        _, body = await node.post("/state", {"changes": [add("other"), put("e", {})]})
-
-    assert body["error"]["reason"] == "ClockTooFar"
-    assert (body["stored"], body["maybe_stored"]) == ([None, None], [])

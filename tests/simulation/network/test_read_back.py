@@ -13,9 +13,9 @@ from tests.harness.simulated.web_region import WebRegion
 KEY = {"Idempotency-Key": "key"}
 
 
-@pytest.fixture(params=[1, 2], ids=["rules 1", "rules 2"])
-async def region(request):
-    async with WebRegion(request.param) as region:
+@pytest.fixture
+async def region():
+    async with WebRegion() as region:
         await post(region, {"add": {"/n": 1}}, {"Idempotency-Key": "first"})
         await asyncio.sleep(1)
         yield region

@@ -17,9 +17,9 @@ NAMES = [f"vm-{number}" for number in range(24)]
 LARGE = {"text": "x" * 40_000}  # two do not share a record
 
 
-@pytest.fixture(params=[1, 2])
-async def region(request):
-    async with WebRegion(request.param) as region:
+@pytest.fixture
+async def region():
+    async with WebRegion() as region:
         yield region
 
 
@@ -57,7 +57,6 @@ async def test_any_selection_in_any_order_gets_the_first_places_from_any_owner(r
     assert await counts(region) == dict.fromkeys(NAMES, 3)
 
 
-@pytest.mark.long_except("2")
 async def test_overlapping_requests_at_once_store_only_what_is_missing(region):
     dice = Random(0)
     selections = [dice.sample(NAMES, count) for count in (1, 1, 3, 8, 8, 24, 12, 24)]
@@ -85,8 +84,9 @@ async def test_a_receipt_without_its_changes_stops_a_reordered_repeat(region, mo
     """Release 0.4.0 stores such receipts, also for the records of a newer owner before it."""
     a, b, c = neighbours(region)
     changes = [add(a) | padding, add(b) | padding]
+    monkeypatch.setattr(receipts, "_changes_in", lambda _: None)
+    monkeypatch.setattr(receipts.Receipts, "expect", lambda *_: None)  # it takes none for its own
     _, first = await post(region, changes)
-    monkeypatch.setattr(receipts, "CHANGES_HEADER", "unknown")
     await region.move(0)
     await region.move(0, with_snapshot=True)
     monkeypatch.undo()

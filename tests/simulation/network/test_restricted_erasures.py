@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.harness.erasures import carried_out, erase, finished, request_erasure
-from tests.harness.simulated.erasure_regions import ANN, LONG
+from tests.harness.simulated.erasure_regions import ANN
 from tests.harness.simulated.nodes.seams import Timers
 from tests.harness.web_node import encrypted, put, web_world
 
@@ -16,18 +16,25 @@ def stored_text(region):
     return repr([cluster.read_uncommitted(tp) for tp in partitions])
 
 
-@pytest.mark.parametrize("merge_rules", [1, pytest.param(2, marks=LONG)])
-async def test_withheld_clear_text_is_erased_without_its_id_leaving(tmp_path, merge_rules):
+@pytest.mark.long_except("new")
+@pytest.mark.parametrize("is_old", [True, False], ids=["old", "new"])
+async def test_withheld_clear_text_is_erased_without_its_id_leaving(tmp_path, is_old):
+    changes = (
+        put(ANN, {"name": "Ann"}),
+        {"entity": ANN, "patch": {"/ward": 3}},
+        {"entity": f"{ANN}/visits", "add": {"/count": 1}},
+    )
     async with web_world(["east", "west"], Timers.BESIDE_STATE) as world:
         east, west = world
         for region in world:
-            region.configure(state={"merge_rules": merge_rules, "partition_count": 1})
+            region.configure(state={"partition_count": 1})
             region.configure(**encrypted(tmp_path, "patients"))
         east.configure(encryption={"clear_text": "withhold"})
+        if is_old:
+            await east.log_before_switch(*changes)
         await world.start()
-        await east.produce(put(ANN, {"name": "Ann"}))
-        await east.produce({"entity": ANN, "patch": {"/ward": 3}})
-        await east.produce({"entity": f"{ANN}/visits", "add": {"/count": 1}})
+        for change in () if is_old else changes:
+            await east.produce(change)
         await asyncio.sleep(3)
         assert await east.document(ANN) == {"name": "Ann", "ward": 3}
 
@@ -41,15 +48,12 @@ async def test_withheld_clear_text_is_erased_without_its_id_leaving(tmp_path, me
         assert ANN not in stored_text(west)
 
 
-@pytest.mark.parametrize("merge_rules", [pytest.param(1, marks=LONG), 2])
-async def test_a_withheld_delete_that_comes_in_a_refill_spares_a_new_write(
-    monkeypatch, merge_rules
-):
+async def test_a_withheld_delete_that_comes_in_a_refill_spares_a_new_write(monkeypatch):
     monkeypatch.setattr("streams.erasure.io.guard.LINGER_S", 0)  # the rule may change days later
     async with web_world(["east", "west"], Timers.BESIDE_STATE) as world:
         east, west = world
         for region in world:
-            region.configure(state={"merge_rules": merge_rules, "partition_count": 1})
+            region.configure(state={"partition_count": 1})
         east.configure(residency={"key_spaces": {"patients": []}})
         await world.start()
         await asyncio.sleep(3)

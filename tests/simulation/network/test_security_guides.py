@@ -56,7 +56,7 @@ def _in_an_empty_folder(tmp_path, monkeypatch):
 
 async def start(world, **sections):
     for region in world:
-        region.configure(state={"merge_rules": 2, "partition_count": 2})
+        region.configure(state={"partition_count": 2})
         region.configure(**sections)
     await world.start()
     for region in world:

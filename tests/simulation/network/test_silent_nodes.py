@@ -20,7 +20,7 @@ from tests.harness.web_node import ON, added_middleware, one_region
 
 AIM_S = 11  # the group's session timeout, and 5 s
 CURRENT_S = 5.1
-SETTINGS = {"consensus": ON, "state": {"partition_count": 2, "merged_topic": True}}
+SETTINGS = {"consensus": ON, "state": {"partition_count": 2}}
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from tests.harness.markdown import fenced
 from tests.harness.repository import ROOT
 from tests.harness.simulated.nodes.world import LEAN, Timers, World, merged
 
-SETTINGS = merged(LEAN, {"state": {"partition_count": 1, "merge_rules": 2, "merged_topic": True}})
+SETTINGS = merged(LEAN, {"state": {"partition_count": 1}})
 
 
 @pytest.mark.parametrize("page", ["writing-state.md", "reading-state.md"])

@@ -10,7 +10,6 @@ from schemas.errors import InvalidChangeError, MalformedEventError
 from streams import topics
 from tests.harness.events import APPENDED_MS, put
 from tests.harness.reviewed_regions import World
-from tests.harness.web_node import one_node
 
 LARGEST = 2**1024 - 2**970 - 1
 NO_JSON = ["9" * 5_000, "1e999", "NaN", '"\\ud800"', '{"\\udc00": 1}']
@@ -27,14 +26,7 @@ FORMS = (
 )
 
 
-@pytest.fixture
-async def node(request):
-    async with one_node(state={"merge_rules": getattr(request, "param", 1)}) as node:
-        yield node
-
-
 @pytest.mark.long
-@pytest.mark.parametrize("node", [1, 2], indirect=True)
 async def test_a_request_with_such_a_value_stores_nothing(node):
     for text in NO_JSON + TOO_DEEP + TOO_LARGE:
         for form in FORMS:

@@ -50,12 +50,8 @@ def refused_values():
     yield patched(set_field("/name", MARK), base_version=7)
 
 
-@pytest.mark.long_except("1")
-@pytest.mark.parametrize("rules", [1, 2])
-async def test_a_dead_letter_is_logged_by_its_place_in_all_regions(rules):
+async def test_a_dead_letter_is_logged_by_its_place_in_all_regions():
     async with web_world(["eu-west", "us-east"]) as world:
-        for region in world:
-            region.configure(state={"merge_rules": rules})
         await world.start()
         origin = world["eu-west"]
         partition, log = origin.partition_of(ENTITY), origin.open_log()
@@ -77,7 +73,7 @@ async def test_a_dead_letter_is_logged_by_its_place_in_all_regions(rules):
 
 
 async def test_only_the_caller_sees_why_a_request_was_refused():
-    async with one_node(consensus=ON, state={"merge_rules": 2}) as node:
+    async with one_node(consensus=ON) as node:
         await node.region.elected()
         await node.write({"entity": ENTITY, "document": {MARK: [1]}})
         requests = [
@@ -95,24 +91,22 @@ async def test_only_the_caller_sees_why_a_request_was_refused():
 
 
 @pytest.mark.parametrize(
-    ("rules", "stored", "change", "secret"),
+    ("stored", "change"),
     [
-        (1, {"pay": 4711}, {"add": {"/pay": 1}}, "4711"),
+        ({"pay": MARK}, {"add": {"/pay": 1}}),
         (
-            2,
             {"ids": [MARK, [[[1]]]]},
             {"patch": {"/ids/1/0/0/0": json.loads("[" * 99 + "]" * 99)}},
-            MARK,
         ),
     ],
 )
-async def test_a_conflict_shows_a_writer_nothing_that_is_stored(rules, stored, change, secret):
-    async with one_node(state={"merge_rules": rules}) as node:
+async def test_a_conflict_shows_a_writer_nothing_that_is_stored(stored, change):
+    async with one_node() as node:
         await node.write({"entity": "vm", "document": stored})
 
         status, answer = await node.post("/state", {"entity": "vm", **change})
 
-        assert (status, secret in json.dumps(answer)) == (409, False), answer
+        assert (status, MARK in json.dumps(answer)) == (409, False), answer
 
 
 def failing_merge(path, values):

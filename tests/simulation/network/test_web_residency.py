@@ -129,12 +129,11 @@ async def test_sync_confirms_no_region_behind_one_that_passes_nothing_on(ruler, 
         assert (await east.node.get("/federation/sync/vm/1?wait_s=50&regions=west"))[0] == 200
 
 
-@pytest.mark.parametrize("merge_rules", [1, 2])
-async def test_sync_confirms_no_clear_text_that_is_withheld(tmp_path, merge_rules):
+async def test_sync_confirms_no_clear_text_that_is_withheld(tmp_path):
     async with web_world(["east", "west"]) as world:
         east, west = world
         for region in world:
-            region.configure(state=STATE | {"merge_rules": merge_rules})
+            region.configure(state=STATE)
             region.configure(**encrypted(tmp_path, "patients"))
         east.configure(encryption={"clear_text": "withhold"})
         await world.start()

@@ -32,11 +32,12 @@ async def test_every_operation_writes_its_type_of_field(node: WebNode) -> None:
     assert body["type"] == "vm"
 
 
+@pytest.mark.parametrize("is_switched", [False, True])
 async def test_a_discard_and_a_concurrent_write_change_what_this_region_shows(
-    node: WebNode,
+    node: WebNode, *, is_switched: bool
 ) -> None:
     theirs = patch("e", insert_member("/tags", "a"), write_concurrent("/owner", "bob"))
-    await hear(node, 0, theirs)
+    await hear(node, 0, theirs, is_switched=is_switched)
 
     await node.write({"entity": "e", "discard": {"/tags": ["a"]}, "concurrent": {"/owner": "ann"}})
 

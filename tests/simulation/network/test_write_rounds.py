@@ -2,14 +2,11 @@
 
 import asyncio
 import itertools
-from functools import partial
 from random import Random
 from typing import NamedTuple
 
 import pytest
 
-from schemas.clocks import pack_stamp
-from schemas.registry import decode_event
 from streams import topics
 from streams.state.partitions.log_writer import OwnLogWriter
 from streams.state.writes import rounds
@@ -23,10 +20,9 @@ from tests.harness.web_node import encrypted, one_node, one_region, put
 KEYS = map(str, itertools.count())
 
 
-def running(rules=2, **sections):
+def running(**sections):
     cluster = new_cluster(limits={topics.STATE: 100_000})
-    state = {"merge_rules": rules}
-    return one_node(cluster=cluster, rare=Timers.BESIDE_STATE, state=state, **sections)
+    return one_node(cluster=cluster, rare=Timers.BESIDE_STATE, **sections)
 
 
 @pytest.fixture
@@ -67,7 +63,7 @@ class Request(NamedTuple):
     headers: dict
 
     @classmethod
-    def any(cls, dice, rules):
+    def any(cls, dice):
         changes = [dice.choice([any_change, vm_change, vm_change])(dice)]
         headers = dice.choice([{}, new_key(), new_key()])
         kind = dice.random()
@@ -75,7 +71,7 @@ class Request(NamedTuple):
             changes.append(vm_change(dice))
         elif kind < 0.25:
             headers[dice.choice(["If-Match", "If-None-Match"])] = "*"
-        elif kind < 0.35 and rules == 2:
+        elif kind < 0.35:
             changes = [{"ttl_s": 900}]
         return cls(changes, headers)
 
@@ -89,25 +85,13 @@ class Request(NamedTuple):
         return tuple((place["offset"], place["index"]) for place in answer["stored"])
 
 
-def order_of_effect(region, rules, places):
-    """Under merge rules 1, a put's stamp can be ahead of a write that overlaps it."""
-    if rules == 2:
-        return places
-    offset, index = places[0]
-    stored = region.cluster.read(topics.STATE, region.partition_of("e"), offset, offset + 1)
-    (record,) = stored.records
-    changes = decode_event(record.value)[1]["changes"]
-    stamp = changes[index]["hybrid_timestamp"] if index < len(changes) else None
-    return stamp or pack_stamp(record.record_time_ms), places
-
-
-async def check_against_twin(node, requests, outcomes, order):
-    """Write a twin in the order of effect; each refusal must be its answer at some point."""
+async def check_against_twin(node, requests, outcomes):
+    """Write a twin in the order of the log; each refusal must be its answer at some point."""
     pairs = [*zip(outcomes, requests, strict=True)]
     stored = {places: request for places, request in pairs if isinstance(places, tuple)}
     refused = [(reason, request) for reason, request in pairs if isinstance(reason, str)]
     assert len({*map(id, stored.values())}) == len(stored), "a key has stored twice"
-    for places in [None, *sorted(stored, key=order)]:
+    for places in [None, *sorted(stored)]:
         if places:
             assert isinstance(await stored[places].send(node, "twin"), tuple), stored[places]
         refused = [
@@ -121,11 +105,10 @@ async def check_against_twin(node, requests, outcomes, order):
     )
 
 
-@pytest.mark.parametrize("rules", [1, 2])
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 6))]
 )
-async def test_concurrent_writes_equal_the_same_writes_one_after_another(rules, seed):
+async def test_concurrent_writes_equal_the_same_writes_one_after_another(seed):
     dice = Random(seed)
     acknowledged, acknowledged_before = [], {}
 
@@ -134,21 +117,20 @@ async def test_concurrent_writes_equal_the_same_writes_one_after_another(rules, 
         earlier = acknowledged_before.setdefault(id(request), [*acknowledged])
         places = await request.send(node, "e")
         if isinstance(places, tuple):
-            assert all(other < order(places) for other in earlier), "it has overtaken one"
-            acknowledged.append(order(places))
+            assert all(other < places for other in earlier), "it has overtaken one"
+            acknowledged.append(places)
         return places
 
-    async with running(rules) as node:
-        order = partial(order_of_effect, node.region, rules)
+    async with running() as node:
         for _ in range(10):
-            requests = [Request.any(dice, rules) for _ in range(10)]
+            requests = [Request.any(dice) for _ in range(10)]
             requests += [request for request in requests if "Idempotency-Key" in request.headers][
                 :2
             ]
             node.region.kafka.delay_s = lambda: dice.random() / 250
             outcomes = await asyncio.gather(*map(send_soon, requests))
             node.region.kafka.delay_s = lambda: 0
-            await check_against_twin(node, requests, outcomes, order)
+            await check_against_twin(node, requests, outcomes)
             acknowledged_before.clear()
 
         assert node.region.count(topics.DEADLETTER) == 0
@@ -164,7 +146,7 @@ async def test_duplicates_in_a_round_count_once(node, appends):
 
 
 async def test_a_patch_sees_a_put_that_a_short_transaction_hides():
-    async with running(1) as node:
+    async with running() as node:
         cluster, tp = node.region.cluster, (topics.STATE, node.region.partition_of("e"))
         cluster.open_transactions[tp] = cluster.bounds(tp).high_watermark
         await post(node, put("e", {"s": [1]}), {})
@@ -257,8 +239,7 @@ async def test_a_slow_partition_slows_no_other(node, headers):
     assert max(times_s[5:]) < 0.015
 
 
-@pytest.mark.parametrize("rules", [1, 2])
-async def test_a_patch_is_decided_again_if_its_partition_moves_in_its_round(monkeypatch, rules):
+async def test_a_patch_is_decided_again_if_its_partition_moves_in_its_round(monkeypatch):
     has_moved, prepare = asyncio.Event(), rounds.Rounds._prepare
 
     async def wait_for_others(own_rounds):
@@ -267,7 +248,7 @@ async def test_a_patch_is_decided_again_if_its_partition_moves_in_its_round(monk
         await has_moved.wait()
         return parts
 
-    async with one_region(shares=[(0, 1, 2), (3,)], state={"merge_rules": rules}) as region:
+    async with one_region(shares=[(0, 1, 2), (3,)]) as region:
         old, new = region.nodes
         names = {region.partition_of(name): name for name in "abcdefghijkl"}
         await old.write(put(names[0], {"a": [0, 0]}))

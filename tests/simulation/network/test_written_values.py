@@ -20,18 +20,6 @@ from tests.harness.web_node import hear, one_node
 DISKS = {"disks": [{"gb": 10}, {"gb": 20}]}
 
 
-@pytest.fixture
-async def switched():
-    async with one_node(state={"merge_rules": 2}) as node:
-        yield node
-
-
-@pytest.fixture(params=[1, 2])
-async def either(request):
-    async with one_node(state={"merge_rules": request.param}) as node:
-        yield node
-
-
 async def write(node, *changes):
     """Return the status, and the entity as the token shows it, or the reason."""
     status, body = await node.post("/state", {"changes": [{"entity": "vm", **c} for c in changes]})
@@ -46,7 +34,7 @@ def has_no_effect(model, change):
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(6))
-async def test_random_requests_edit_a_json_document_wholly_or_not_at_all(switched, seed):
+async def test_random_requests_edit_a_json_document_wholly_or_not_at_all(node, seed):
     dice, model = Random(seed), JsonDocument()
     for _ in range(40):
         changes = [any_change(dice) for _ in range(dice.choice((1, 1, 3)))]
@@ -54,12 +42,12 @@ async def test_random_requests_edit_a_json_document_wholly_or_not_at_all(switche
         trial.is_deleted = model.is_deleted
         fits = all(has_no_effect(trial, change) or trial.write(change) for change in changes)
 
-        status, shown = await write(switched, *changes)
+        status, shown = await write(node, *changes)
 
         model = trial if fits else model
         assert (status, shown) == (200, model.value) if fits else status == 409, changes
-    assert switched.region.shown("vm") == model.value
-    assert switched.region.count(topics.DEADLETTER) == 0
+    assert node.region.shown("vm") == model.value
+    assert node.region.count(topics.DEADLETTER) == 0
 
 
 @pytest.mark.parametrize(
@@ -75,34 +63,33 @@ async def test_random_requests_edit_a_json_document_wholly_or_not_at_all(switche
         ({"starts": 0}, {"add": {"/starts": 1}}, {"starts": 1}),
     ],
 )
-async def test_a_patch_starts_from_the_value_that_was_put(either, document, change, expected):
-    assert await write(either, {"document": document}, change) == (200, expected)
-    await either.post("/state", {"entity": "other", "document": document})
-    _, body = await either.post("/state", {"entity": "other", **change})
-    assert (await either.read(f"/state/other?token={body['token']}"))["document"] == expected
+async def test_a_patch_starts_from_the_value_that_was_put(node, document, change, expected):
+    assert await write(node, {"document": document}, change) == (200, expected)
+    await node.post("/state", {"entity": "other", "document": document})
+    _, body = await node.post("/state", {"entity": "other", **change})
+    assert (await node.read(f"/state/other?token={body['token']}"))["document"] == expected
 
 
 @pytest.mark.parametrize("path", ["/disks/2/gb", "/disks/name", "/disks/01"])
-async def test_a_path_that_names_no_element_stores_nothing(either, path):
-    await write(either, {"document": DISKS})
+async def test_a_path_that_names_no_element_stores_nothing(node, path):
+    await write(node, {"document": DISKS})
 
-    assert await write(either, {"add": {"/n": 1}}, {"patch": {path: 1}}) == (409, "Conflict")
-    assert await write(either, {"patch": {"/x": 1}}) == (200, DISKS | {"x": 1})
-
-
-@pytest.mark.long_except("1")
-async def test_concurrent_requests_to_one_array_all_take_effect(either):
-    await write(either, {"document": {"ips": []}})
-
-    await asyncio.gather(*(write(either, {"patch": {"/ips/-": n}}) for n in range(20)))
-
-    assert sorted((await write(either, {"add": {"/n": 0}}))[1]["ips"]) == [*range(20)]
+    assert await write(node, {"add": {"/n": 1}}, {"patch": {path: 1}}) == (409, "Conflict")
+    assert await write(node, {"patch": {"/x": 1}}) == (200, DISKS | {"x": 1})
 
 
-async def test_of_concurrent_removals_of_the_last_element_one_is_acknowledged(either):
-    await write(either, {"document": {"ips": [1]}})
+async def test_concurrent_requests_to_one_array_all_take_effect(node):
+    await write(node, {"document": {"ips": []}})
 
-    results = await asyncio.gather(*(write(either, {"remove": ["/ips/0"]}) for _ in range(3)))
+    await asyncio.gather(*(write(node, {"patch": {"/ips/-": n}}) for n in range(20)))
+
+    assert sorted((await write(node, {"add": {"/n": 0}}))[1]["ips"]) == [*range(20)]
+
+
+async def test_of_concurrent_removals_of_the_last_element_one_is_acknowledged(node):
+    await write(node, {"document": {"ips": [1]}})
+
+    results = await asyncio.gather(*(write(node, {"remove": ["/ips/0"]}) for _ in range(3)))
 
     assert sorted(status for status, _ in results) == [200, 409, 409]
 
@@ -128,25 +115,25 @@ def hold_back(node, monkeypatch, *, is_hidden):
     )
 
 
-async def test_a_token_covers_an_amendment_whose_commit_marker_is_late(switched, monkeypatch):
-    await write(switched, {"document": {"ips": []}})
-    hold_back(switched, monkeypatch, is_hidden=lambda record: record.key == b"vm")
+async def test_a_token_covers_an_amendment_whose_commit_marker_is_late(node, monkeypatch):
+    await write(node, {"document": {"ips": []}})
+    hold_back(node, monkeypatch, is_hidden=lambda record: record.key == b"vm")
 
-    status, body = await switched.post("/state", {"entity": "vm", "patch": {"/ips/-": 1}})
+    status, body = await node.post("/state", {"entity": "vm", "patch": {"/ips/-": 1}})
 
     (stored,) = body["stored"]
     assert status == 200
     assert read_token(body["token"])[stored["partition"]]["eu-west"] > stored["offset"] + 1
 
 
-async def test_a_patch_behind_an_open_transaction_is_not_acknowledged(switched, monkeypatch):
-    await write(switched, {"document": {"n": 1}})
-    hold_back(switched, monkeypatch, is_hidden=lambda record: b"/n" in (record.value or b""))
+async def test_a_patch_behind_an_open_transaction_is_not_acknowledged(node, monkeypatch):
+    await write(node, {"document": {"n": 1}})
+    hold_back(node, monkeypatch, is_hidden=lambda record: b"/n" in (record.value or b""))
 
-    assert await write(switched, {"add": {"/n": 1}}) == (503, "OutcomeUnknown")
-    assert await write(switched, {"add": {"/n": 1}}) == (503, "NotYet")
+    assert await write(node, {"add": {"/n": 1}}) == (503, "OutcomeUnknown")
+    assert await write(node, {"add": {"/n": 1}}) == (503, "NotYet")
     monkeypatch.undo()
-    assert await write(switched, {"add": {"/n": 1}}) == (200, {"n": 3})
+    assert await write(node, {"add": {"/n": 1}}) == (200, {"n": 3})
 
 
 async def test_patches_go_on_in_a_log_that_was_truncated():
@@ -162,10 +149,10 @@ async def test_patches_go_on_in_a_log_that_was_truncated():
         assert (await successor.post("/state", {"entity": "vm", "patch": {"/ips/-": 1}}))[0] == 200
 
 
-async def test_a_removed_set_starts_empty(either):
-    await write(either, {"insert": {"/ports": [22, 23]}}, {"remove": ["/ports"]})
+async def test_a_removed_set_starts_empty(node):
+    await write(node, {"insert": {"/ports": [22, 23]}}, {"remove": ["/ports"]})
 
-    assert await write(either, {"insert": {"/ports": [443]}}) == (200, {"ports": [443]})
+    assert await write(node, {"insert": {"/ports": [443]}}) == (200, {"ports": [443]})
 
 
 @pytest.mark.parametrize("headers", [{}, {"Idempotency-Key": "k"}])
@@ -173,20 +160,20 @@ async def test_a_removed_set_starts_empty(either):
     "change",
     [{"remove": ["/x"]}, {"discard": {"/s": [1]}}, {"remove": ["/x/0"], "discard": {"/s": [1]}}],
 )
-async def test_a_removal_from_an_unknown_entity_does_nothing(either, change, headers):
+async def test_a_removal_from_an_unknown_entity_does_nothing(node, change, headers):
     others = [{"entity": f"other-{number}", "add": {"/n": 1}} for number in range(8)]
     changes = [{"entity": "vm", **change}, *others]
 
-    status, body = await either.post("/state", {"changes": changes}, headers)
+    status, body = await node.post("/state", {"changes": changes}, headers)
 
     assert status == 200
     assert [place is not None for place in body["stored"]] == [True] * len(changes)
-    listed = await either.lines(f"/state?token={body['token']}")
+    listed = await node.lines(f"/state?token={body['token']}")
     shown = {line["entity"]: line["document"] for line in listed if "entity" in line}
     assert shown == {other["entity"]: {"n": 1} for other in others}
-    assert await write(either, change) == (200, None)
-    assert await write(either, change, {"patch": {"/y": 1}}) == (200, {"y": 1})
-    assert either.region.count(topics.DEADLETTER) == 0
+    assert await write(node, change) == (200, None)
+    assert await write(node, change, {"patch": {"/y": 1}}) == (200, {"y": 1})
+    assert node.region.count(topics.DEADLETTER) == 0
 
 
 @pytest.mark.parametrize(
@@ -198,99 +185,76 @@ async def test_a_removal_from_an_unknown_entity_does_nothing(either, change, hea
     ],
 )
 async def test_a_removal_finds_an_entity_that_an_open_transaction_hides(
-    either, monkeypatch, change, open_s, expected
+    node, monkeypatch, change, open_s, expected
 ):
-    hold_back(either, monkeypatch, is_hidden=lambda record: b"vm" in (record.value or b""))
-    await (await either.producer.put("vm", {"s": [1, 2]}))
-    removal = either.world.spawn(write(either, change))
+    hold_back(node, monkeypatch, is_hidden=lambda record: b"vm" in (record.value or b""))
+    await (await node.producer.put("vm", {"s": [1, 2]}))
+    removal = node.world.spawn(write(node, change))
     await asyncio.sleep(open_s)
     monkeypatch.undo()
-    either.region.cluster.appended.set()
+    node.region.cluster.appended.set()
 
     status, answer = await removal
-    if open_s > 5 and answer == "NotYet":  # under merge rules 2, nothing is stored undecided
-        status, _ = await write(either, change)
+    if open_s > 5 and answer == "NotYet":  # nothing is stored undecided
+        status, _ = await write(node, change)
     assert status == 200
-    assert await write(either, {"patch": {"/n": 1}}) == (200, expected | {"n": 1})
+    assert await write(node, {"patch": {"/n": 1}}) == (200, expected | {"n": 1})
 
 
-async def test_a_removal_finds_an_entity_of_its_own_batch(either):
+async def test_a_removal_finds_an_entity_of_its_own_batch(node):
     changes = {"document": {"x": 1, "s": [1, 2]}}, {"remove": ["/x"]}, {"discard": {"/s": [1]}}
 
-    assert await write(either, *changes) == (200, {"s": [2]})
+    assert await write(node, *changes) == (200, {"s": [2]})
 
 
-async def test_the_repeat_of_a_removal_that_did_nothing_does_nothing(either):
+async def test_the_repeat_of_a_removal_that_did_nothing_does_nothing(node):
     request = "/state", {"entity": "vm", "remove": ["/x"]}, {"Idempotency-Key": "k"}
-    _, first = await either.post(*request)
-    await write(either, {"document": {"x": 1}})
+    _, first = await node.post(*request)
+    await write(node, {"document": {"x": 1}})
 
-    _, second = await either.post(*request)
+    _, second = await node.post(*request)
 
     assert second["stored"] == first["stored"]
-    assert await write(either, {"patch": {"/y": 2}}) == (200, {"x": 1, "y": 2})
+    assert await write(node, {"patch": {"/y": 2}}) == (200, {"x": 1, "y": 2})
 
 
-async def test_a_discard_is_kept_for_an_entity_that_its_writer_has_read_elsewhere(node):
+@pytest.mark.parametrize("is_switched", [False, True])
+async def test_a_discard_is_kept_for_an_entity_that_its_writer_has_read_elsewhere(
+    node, is_switched
+):
     token = f"{node.manager.view.store.partition_of('vm')}.us-east.1"
     await node.write({"entity": "vm", "discard": {"/s": [1]}, "token": token})
 
-    await hear(node, 0, patch("vm", insert_member("/s", 1), insert_member("/s", 2)))
+    inserts = patch("vm", insert_member("/s", 1), insert_member("/s", 2))
+    await hear(node, 0, inserts, is_switched=is_switched)
 
     assert node.region.shown("vm") == {"s": [2]}
 
 
-@pytest.mark.parametrize(
-    ("array", "change", "expected"),
-    [
-        ([], {"patch": {"/a/b": 1}}, {"b": 1}),
-        ([], {"patch": {"/a/7": 1, "/a/b/0": 2}}, {"7": 1, "b": {"0": 2}}),
-        ([], {"add": {"/a/b": 1}}, {"b": 1}),
-        ([], {"insert": {"/a/b": [1]}}, {"b": [1]}),
-        ([1], {"patch": {"/a": [], "/a/b": 1}}, {"b": 1}),
-        ([], {"remove": ["/a/b"]}, []),
-        ([1], {"remove": ["/a/b", "/a/c/0"]}, [1]),
-        ([1, 2], {"remove": ["/a/1", "/a/b"]}, [1]),
-    ],
-)
-async def test_rules_1_accept_a_path_that_loses_no_element(node, array, change, expected):
-    assert await write(node, {"document": {"a": array}}, change) == (200, {"a": expected})
-    assert node.manager.context.surprises.describe() == []
-
-
-@pytest.mark.long
-async def test_rules_1_refuse_to_add_to_a_plain_number(node):
-    await write(node, {"document": {"free": 100}})
-
-    assert await write(node, {"add": {"/free": -1}}) == (409, "Conflict")
-    node = await node.region.restart(state={"merge_rules": 2})
-    await asyncio.sleep(1)
-    assert await write(node, {"add": {"/free": -1}}) == (200, {"free": 99})
-
-
-async def test_a_region_that_has_not_switched_yet_adds_to_the_counter_of_one_that_has(node):
+async def test_a_region_adds_to_the_counter_of_one_that_has_not_switched_yet(node):
     await write(node, {"add": {"/n": 1}})
-    state = node.manager.view.store.partitions[node.manager.view.store.partition_of("vm")]
-    state.note_switches({"us-east": 0})
-    await hear(node, 1, patch("vm", add_to_field("/n", 5), add_to_field("/m", 5)))
+    await hear(
+        node, 0, patch("vm", add_to_field("/n", 5), add_to_field("/m", 5)), is_switched=False
+    )
 
     assert await write(node, {"add": {"/n": 1, "/m": 1}}) == (200, {"n": 7, "m": 6})
 
 
-async def test_a_recreated_id_inherits_nothing(switched):
-    await hear(switched, 0, patch("vm", add_to_field("/restarts", 7)))
-    await write(switched, {"insert": {"/keys": ["a"]}, "add": {"/n": 1}}, {"document": None})
+@pytest.mark.parametrize("is_switched", [False, True])
+async def test_a_recreated_id_inherits_nothing(node, is_switched):
+    await hear(node, 0, patch("vm", add_to_field("/restarts", 7)), is_switched=is_switched)
+    await write(node, {"insert": {"/keys": ["a"]}, "add": {"/n": 1}}, {"document": None})
 
-    assert await write(switched, {"add": {"/n": 1}}) == (409, "EntityDeleted")
-    assert await write(switched, {"document": {"keys": ["b"]}}) == (200, {"keys": ["b"]})
+    assert await write(node, {"add": {"/n": 1}}) == (409, "EntityDeleted")
+    assert await write(node, {"document": {"keys": ["b"]}}) == (200, {"keys": ["b"]})
 
 
 @pytest.mark.parametrize(
     ("change", "expected"),
     [({"document": {}}, {}), ({"document": None}, None), ({"patch": {"/a": 2}}, {"a": 2})],
 )
-async def test_a_write_replaces_a_value_that_is_stamped_in_the_future(switched, change, expected):
+async def test_a_write_replaces_a_value_that_is_stamped_in_the_future(node, change, expected):
     future = put_event("vm", '{"a":1}', hybrid_timestamp=pack_stamp(Clock(HOUR_MS)()))
-    await hear(switched, 0, future, ago_s=-3_600)
+    await hear(node, 0, future, ago_s=-3_600)
 
-    assert await write(switched, change) == (200, expected)
+    assert await write(node, change) == (200, expected)

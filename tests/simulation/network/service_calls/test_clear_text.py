@@ -75,7 +75,9 @@ async def test_search_names_each_place_and_each_region_that_it_cannot_ask(world)
         ("east", topics.STATE): 2,
         ("east", topics.DEADLETTER): 1,
         ("east", topics.SNAPSHOTS): 1,
+        ("east", topics.MERGED): 1,
         ("west", topics.REPLICA): 2,
+        ("west", topics.MERGED): 1,
         ("west", topics.DEADLETTER): 1,
         ("west", "east.visits"): 1,
     }
