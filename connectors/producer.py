@@ -266,8 +266,7 @@ class StateProducer:
 
         Returns:
             A future of the change's place, done when it is durable, or its `LogError`. It has
-            `ClockTooFarError` if the broker's clock was set back behind what the change overwrites,
-            and `InvalidChangeError` if `event_time` is too far from that clock.
+            `InvalidChangeError` if `event_time` is too far from the broker's clock.
 
         Raises:
             InvalidChangeError: The change cannot be.
@@ -430,8 +429,8 @@ class StateProducer:
 
         Args:
             change: It is not to be sent twice.
-            after: The stamp that it has to win over, or else fail; 0 for none. By default that of
-                this producer's last change of the entity.
+            after: The stamp that it has to win over, or else fail; 0 for none. By default it
+                follows this producer's last change of the entity, and does not fail.
         """
         self._check_open()
         if is_timed(change):

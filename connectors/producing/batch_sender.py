@@ -6,7 +6,8 @@ be, and is acknowledged once that time has passed: so it wins over all that was 
 and loses to all that is written afterwards.
 
 The append time shows whether the broker's clock has jumped in between. Then what can be repeated is
-sent again without a stamp, and what stays hidden fails.
+sent again without a stamp. If the clock went far back, the owner's amendment lets a change win:
+only one that was sent with a stamp to pass then fails.
 
 A timed change keeps its event's time whatever happens, and is acknowledged even if it loses.
 """
@@ -207,7 +208,7 @@ class BatchSender:
         entity_id = change["entity_id"]
         change["hybrid_timestamp"] = stamp
         if overwrites(change) and not (waiting.is_timed and stored.done()):
-            if entity_id in hiding and stamp < (after := self._after(waiting)):
+            if entity_id in hiding and stamp < (after := waiting.after or 0):
                 what = f"the change is stored, but entity {entity_id!r}"
                 if not stored.done():
                     stored.set_exception(clock_too_far(what, stamp_wall_ms(after - stamp)))

@@ -21,15 +21,18 @@ SKEWS_MS = [2_000, HOUR_MS, 21 * DAY_MS, -2_000, -HOUR_MS, -21 * DAY_MS]
 
 
 class Site(MemoryRegion):
-    def __init__(self, diff_bytes):
+    def __init__(self, diff_bytes, **options):
         self.broker = Clock()
         self._settings = ProducerSettings(linger_ms=1, diff_bytes=diff_bytes)
-        super().__init__("eu", new_cluster(clock=self.broker))
+        super().__init__("eu", new_cluster(clock=self.broker, **options))
 
     def producer(self, **options):
         return StateProducer(self.log, region="eu", name="svc", settings=self._settings, **options)
 
     async def read(self, entity="vm"):
+        await self.fold()
+        for partition in self.manager.active.values():
+            await partition.amender.amend()
         await self.fold()
         shown = self.shown(entity)
         return shown and {name: value for name, value in shown.items() if name != "padding"}
@@ -44,6 +47,14 @@ class Site(MemoryRegion):
 @pytest.fixture(params=[0, 1 << 20], ids=["whole", "chained"])
 async def site(request):
     site = await Site(request.param).restart()
+    await claim_region(site.log, "eu")
+    return site
+
+
+@pytest.fixture
+async def old_site():
+    """Its log is that of release 0.8.0, in which a stamp that is ahead makes a dead letter."""
+    site = Site(0, is_switched=False)
     await claim_region(site.log, "eu")
     return site
 
@@ -105,7 +116,7 @@ async def test_a_write_after_the_brokers_clock_has_jumped_ahead_wins(site, jump_
 
 
 @pytest.mark.parametrize("jump_ms", [2_000, HOUR_MS, 21 * DAY_MS])
-async def test_after_the_brokers_clock_is_corrected_a_write_takes_effect_or_fails(site, jump_ms):
+async def test_after_the_brokers_clock_is_corrected_a_write_takes_effect(site, jump_ms):
     site.broker.ahead_ms = jump_ms
     names = [f"vm-{n}" for n in range(20)]
     async with site.producer() as states:
@@ -114,11 +125,10 @@ async def test_after_the_brokers_clock_is_corrected_a_write_takes_effect_or_fail
         for name in names:
             await write(states, 2, name)
         await (await states.add("vm", {"/writes": 1}))
-        with pytest.raises(ClockTooFarError, match=r"'vm' .* state\.merge_rules: 2"):
-            await write(states, 3)
+        await write(states, 3)
 
     assert [await site.read(name) for name in names] == [{"n": 2}] * len(names)
-    assert await site.read() == {"n": 1, "writes": 1}
+    assert await site.read() == {"n": 3, "writes": 1}
 
 
 async def test_a_write_wins_over_the_last_one_when_the_next_leader_is_a_little_behind(site):
@@ -155,10 +165,12 @@ async def test_an_observed_stamp_far_ahead_refuses_one_write_and_does_not_stay(s
 
 
 @pytest.mark.parametrize("skew_ms", [21 * DAY_MS, -21 * DAY_MS])
-async def test_a_replay_goes_by_the_brokers_clock(site, monkeypatch, skew_ms):
+async def test_a_replay_goes_by_the_brokers_clock(old_site, monkeypatch, skew_ms):
+    site = old_site
     now_ms = site.broker()
     await site.store(put("ahead", '{"n": 1}', hybrid_timestamp=pack_stamp(now_ms + HOUR_MS)))
     await site.store(put("old", hybrid_timestamp=pack_stamp(now_ms - 8 * DAY_MS)))
+    await site.restart()
     await site.fold()
     letters = {one["reason"]: (name, one) for name, one in (await dead_letters(site.log)).items()}
     set_host_clock(monkeypatch, skew_ms)
@@ -170,9 +182,11 @@ async def test_a_replay_goes_by_the_brokers_clock(site, monkeypatch, skew_ms):
     assert await site.read("ahead") == {"n": 1}
 
 
-async def test_a_letter_from_the_brokers_future_is_not_replayed_into_another_letter(site):
+async def test_a_letter_from_the_brokers_future_is_not_replayed_into_another_letter(old_site):
+    site = old_site
     site.broker.ahead_ms = HOUR_MS
     await site.store(put("vm", hybrid_timestamp=pack_stamp(site.broker() + HOUR_MS)))
+    await site.restart()
     await site.fold()
     site.broker.ahead_ms = 0
     (letter,) = (await dead_letters(site.log)).items()
