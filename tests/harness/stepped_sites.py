@@ -15,9 +15,9 @@ from tests.harness.reviewed_regions import avro_change
 class Site(MemoryRegion):
     """One partition, whose node applies records only when it is told to."""
 
-    def __init__(self, name):
+    def __init__(self, name, *, is_switched=True):
         self.clock = Clock()
-        super().__init__(name, new_cluster(1, clock=self.clock))
+        super().__init__(name, new_cluster(1, clock=self.clock, is_switched=is_switched))
         self.options = {}
 
     @property

@@ -1,4 +1,4 @@
-"""Under merge rules 2 a stock producer's change means the same through kills, lag and churn."""
+"""A stock producer's change means the same through kills, lag and churn."""
 
 import asyncio
 import json
@@ -12,7 +12,7 @@ from connectors.memory import MemoryWriter
 from connectors.producer import StateProducer
 from connectors.regions import claim_region
 from dwcp.inputs.documents import read_jsonl
-from schemas.amendments import step
+from schemas.amendments import SWITCH, step
 from schemas.errors import ConfigError, OutcomeUnknownError
 from schemas.registry import encode_event
 from schemas.state_records import MARK
@@ -258,7 +258,6 @@ async def test_a_dump_restores_counters_and_sets_however_often_it_is_loaded(site
     await sync(sites)
 
     for site in (ams, ams, await Site("new").restart()):
-        await site.partition.amender.switch()
         await site.settle()
         async with StateProducer(site.log, region=site.name, name="restore") as producer:
             restorer, (item,) = DumpRestorer(site.log, producer, site.name), read_jsonl([line])
@@ -308,7 +307,7 @@ async def test_changes_that_replace_reviewed_ones_in_a_truncated_log_are_reviewe
     assert await sync(sites) == {"ips": [9]}
 
 
-async def test_the_switch_outlasts_snapshots_but_not_a_replaced_log(sites):
+async def test_the_switch_outlasts_snapshots_and_a_replaced_log_gets_another(sites):
     ams = sites[0]
     await ams.produce({"document": {"n": 100}})
     await ams.settle()
@@ -319,8 +318,8 @@ async def test_the_switch_outlasts_snapshots_but_not_a_replaced_log(sites):
 
     ams.cluster.recreate(topics.STATE)
     await accept(ams.log, "ams", 0, {})
-    assert (await ams.restart()).partition.state.merge_rules("ams") == 1
-    await ams.partition.amender.switch()
+    await ams.restart()
+    assert ams.stored(topics.STATE)[0].value == SWITCH
     await ams.produce({"patch": {"/n/x": 1}})
     await ams.settle()
 
@@ -343,28 +342,6 @@ async def test_a_malformed_amendment_is_a_dead_letter(sites, bad):
 
     assert await sync(sites) is None
     assert await sites[0].reasons() == ["MalformedEvent"]
-
-
-@pytest.mark.parametrize(
-    ("change", "path"),
-    [
-        ({"patch": {"/disks/0/gb": 1}}, "/disks"),
-        ({"remove": ["/disks/5"]}, "/disks"),
-        ({"add": {"/n": -1}}, "/n"),
-        ({"insert": {"/tags": ["b"]}}, "/tags"),
-        ({"add": {"/zero": 1, "/new": 0.5}, "patch": {"/ports/22": 1}}, None),
-        ({"insert": {"/tags": ["a", "b"]}}, None),
-    ],
-)
-async def test_under_rules_1_an_operator_is_told_of_changes_that_replace_a_value(change, path):
-    site = await Site("ams").restart()
-    await site.produce({"document": DISKS | {"n": 100, "zero": 0, "tags": ["a"]}})
-    await site.produce(change)
-
-    await site.fold()
-
-    texts = site.manager.context.surprises.describe()
-    assert [f"(1, lately '{path}' of 'vm')" in text for text in texts] == ([True] if path else [])
 
 
 async def test_a_fleet_that_replaces_its_vms_for_a_year_stays_the_same_size(sites):

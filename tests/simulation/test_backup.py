@@ -1,5 +1,6 @@
 """A dump restores counters, sets and concurrent fields as such, however often it is loaded."""
 
+import asyncio
 import json
 
 import pytest
@@ -9,6 +10,7 @@ from connectors.producer import StateProducer
 from dwcp.inputs.documents import read_jsonl
 from schemas.errors import InvalidChangeError, LogError
 from streams import topics
+from streams.state.admin.backup import shown_fields
 from streams.state.admin.dump_restorer import DumpRestorer
 from streams.state.reads.documents import entity_json
 from tests.harness.memory_region import (
@@ -18,14 +20,16 @@ from tests.harness.memory_region import (
 from tests.harness.odd_entities import GROWN, nested
 
 WRITES = ({"add": {"/n": 41}}, {"insert": {"/tags": ["a"]}}, {"patch": {"/power": "on"}})
+old_or_new = pytest.mark.parametrize("is_old", [True, False], ids=["old", "new"])
 
 
 class Dumped(MemoryRegion):
     """A log with one partition and one entity."""
 
     @classmethod
-    async def holding(cls, name, *changes):
-        region = cls(name, new_cluster(1))
+    async def holding(cls, name, *changes, is_old=False):
+        """With `is_old`, all that is written before its first restart follows merge rules 1."""
+        region = cls(name, new_cluster(1, is_switched=not is_old))
         await region.write(*changes)
         return region
 
@@ -47,20 +51,22 @@ class Dumped(MemoryRegion):
 
     async def dump(self):
         manager = await self.restored()
-        return entity_json(manager.view.store.partitions[0].entities["vm"], manager.view)
+        return entity_json(manager.view.store.partitions[0].read("vm"), manager.view)
 
     async def document(self):
         return json.loads(await self.dump())["document"]
 
     async def load(self, *lines):
+        await asyncio.sleep(0.002)  # without an owner, append times say what came first
         async with StateProducer(self.log, region=self.name, name="restore") as producer:
             restorer = DumpRestorer(self.log, producer, self.name)
             for item in read_jsonl(lines):
                 await (await restorer.restore(item.entity, "", item.document, item.typed_fields))
 
 
-async def test_restored_counters_and_sets_go_on():
-    dump = await (await Dumped.holding("eu", *WRITES)).dump()
+@old_or_new
+async def test_restored_counters_and_sets_go_on(is_old):
+    dump = await (await Dumped.holding("eu", *WRITES, is_old=is_old)).dump()
     target = await Dumped.holding("us")
 
     await target.load(dump, dump)
@@ -71,10 +77,12 @@ async def test_restored_counters_and_sets_go_on():
 
 
 @pytest.mark.parametrize("has_snapshot", [False, True])
-async def test_a_restore_undoes_later_writes_of_any_region(has_snapshot):
-    region = await Dumped.holding("eu", *WRITES)
+@old_or_new
+async def test_a_restore_undoes_later_writes_of_any_region(has_snapshot, is_old):
+    region = await Dumped.holding("eu", *WRITES, is_old=is_old)
     dump = await region.dump()
-    await region.receive(await Dumped.holding("us", {"add": {"/n": 5}, "insert": {"/tags": [1]}}))
+    later = {"add": {"/n": 5}, "insert": {"/tags": [1]}}
+    await region.receive(await Dumped.holding("us", later, is_old=is_old))
     if has_snapshot:
         await (await region.restored()).snapshot_all()
     await region.write({"add": {"/n": 2}, "insert": {"/tags": [2]}, "discard": {"/tags": ["a"]}})
@@ -110,7 +118,8 @@ async def test_plain_documents_are_restored_without_read_permission(monkeypatch)
     assert await region.document() == {"a": 1}
 
 
-async def test_unusual_fields_survive():
+@old_or_new
+async def test_unusual_fields_survive(is_old):
     source = await Dumped.holding(
         "eu",
         *[{"add": {"/big": 2**53}}] * 3,
@@ -118,14 +127,19 @@ async def test_unusual_fields_survive():
         {"patch": {"/hidden": "text"}, "remove": ["/gone"]},
         {"discard": {"/empty": ["x"]}, "insert": {"/mixed": [1, True, None, {"a": []}]}},
         {"concurrent": {"/owner": "ann"}},
+        is_old=is_old,
     )
-    await source.receive(await Dumped.holding("us", {"concurrent": {"/owner": "bob"}}))
+    await source.receive(
+        await Dumped.holding("us", {"concurrent": {"/owner": "bob"}}, is_old=is_old)
+    )
     target = await Dumped.holding("ap", {"concurrent": {"/owner": "eve"}})
 
     await target.load(await source.dump())
 
     assert (await target.document())["owner"] == ["ann", "bob"]
-    assert await target.dump() == await source.dump()
+    restored, dumped = read_jsonl([await target.dump(), await source.dump()])
+    assert restored.document == dumped.document
+    assert sorted(restored.typed_fields) == sorted(shown_fields(dumped.typed_fields))
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 The model is a plain document. It takes a write if its region had carried out the request, and knows
 nothing of offsets or stamps. Every other write has a value that no region may hold in the end.
+An old region writes under merge rules 1, until it is upgraded to carry out the request.
 """
 
 import asyncio
@@ -11,6 +12,7 @@ import os
 from functools import partial
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -20,6 +22,7 @@ from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.partitions import PartitionSweeper
 from streams.erasure.subjects import Fingerprint
 from streams.settings_topic import SettingsView
+from streams.state.partitions.amender import Amender
 from streams.state.reads.documents import merged_json
 from tests.harness.clocks import DAY_MS
 from tests.harness.stepped_sites import Site
@@ -36,8 +39,9 @@ SEEDS = [
 
 
 class ErasingSite(Site):
-    def __init__(self, name, sites):
-        super().__init__(name)
+    def __init__(self, name, sites, *, is_old):
+        super().__init__(name, is_switched=not is_old)
+        self.is_old = is_old
         self.sites = sites
         self.has_carried_out = False
         self.is_answering = True
@@ -52,7 +56,8 @@ class ErasingSite(Site):
         self.regions.would_spread = lambda *_: False
 
     async def restart(self):
-        await super().restart()
+        with patch.object(Amender, "switch") if self.is_old else contextlib.nullcontext():
+            await super().restart()
         self.manager.view.set_regions(set(NAMES), set())
         self.ledger = Ledger(self.name, SettingsView(self.log))
         await self.ledger.catch_up()
@@ -60,6 +65,11 @@ class ErasingSite(Site):
             FreshGuard(self.manager, self.ledger, self.regions, self)
         )
         return self
+
+    async def upgrade(self):
+        if self.is_old:
+            self.is_old = False
+            await self.restart()
 
     async def ask(self, name, _entries):
         if self.sites[name].is_answering:
@@ -77,6 +87,7 @@ class ErasingSite(Site):
 
     async def sweep(self):
         if entries := list(self.ledger.entries.values()):
+            await self.upgrade()
             view = self.manager.view
             sweeper = PartitionSweeper(self.partition, view, self.ledger, self.regions)
             sweeps = (await sweeper.sweep(entries)).values()
@@ -97,12 +108,10 @@ class ErasingSite(Site):
 
 
 @contextlib.asynccontextmanager
-async def erasing_sites(rules):
+async def erasing_sites(old):
     sites = {}
-    for name, merge_rules in zip(NAMES, rules, strict=True):
-        site = sites[name] = await ErasingSite(name, sites).restart()
-        if merge_rules == 2:
-            await site.partition.amender.switch()
+    for name in NAMES:
+        sites[name] = await ErasingSite(name, sites, is_old=name in old).restart()
     try:
         yield list(sites.values())
     finally:
@@ -166,16 +175,11 @@ def fresh_change(dice, number, model):
     )
 
 
-def without_emptied(document):
-    """Merge rules 1 cannot remove a counter, a set or a concurrent field."""
-    return document and {k: v for k, v in document.items() if v not in (0, [], [None])}
-
-
 class Run:
     """Random steps of three regions. `model` is the document that they have to end with."""
 
-    def __init__(self, seed, rules, sites):
-        self.dice, self.rules = Random(seed), rules
+    def __init__(self, seed, sites):
+        self.dice = Random(seed)
         self.sites, self.writers, self.model = {site.name: site for site in sites}, set(), None
 
     async def play(self):
@@ -213,13 +217,11 @@ class Run:
         change = stale_change(self.dice, number)
         is_replacing = "document" in change or site.shown(ANN) is None
         has_seen = any(site.partition.replicas.cursor(name) for name in self.writers)
-        if not (
-            2 in self.rules and is_replacing and has_seen and {"n", "tags"} & {*(self.model or ())}
-        ):
+        if site.is_old or not (is_replacing and has_seen and {"n", "tags"} & {*(self.model or ())}):
             await site.write(change)
 
     async def pass_days(self):
-        """More than merge rules 1 let a stamp be old."""
+        """More than a change's stamp may be old."""
         await pass_time(self.sites.values(), 9 * DAY_MS)
 
 
@@ -252,24 +254,24 @@ class ConcurrentRun(Run):
         await site.write(change)
 
 
-@pytest.mark.parametrize("rules", [(1, 1, 1), (2, 2, 2), (2, 1, 1)])
+@pytest.mark.parametrize("old", [NAMES, (), NAMES[1:]], ids=["all old", "none old", "two old"])
 @pytest.mark.parametrize("run_type", [Run, ConcurrentRun])
 @pytest.mark.parametrize("seed", SEEDS)
-async def test_only_the_fresh_writes_are_left(seed, run_type, rules):
-    async with erasing_sites(rules) as sites:
-        run = run_type(seed, rules, sites)
+async def test_only_the_fresh_writes_are_left(seed, run_type, old):
+    async with erasing_sites(old) as sites:
+        run = run_type(seed, sites)
         await run.play()
         for site in sites:
             entity = site.partition.entity(ANN)
             held = f"{entity.document} {merged_json(entity)} {site.shown(ANN)}"
             assert "stale" not in held
-            assert without_emptied(site.shown(ANN)) == run.model
+            assert site.shown(ANN) == run.model
             (entry,) = site.ledger.entries.values()
             assert entry.work.swept.keys() == set(NAMES)
         assert len({site.partition.state.fingerprint for site in sites}) == 1
 
 
-@pytest.mark.parametrize("rules", [1, 2])
+@pytest.mark.parametrize("old", [NAMES, ()], ids=["old", "new"])
 @pytest.mark.parametrize(
     ("first", "second", "expected"),
     [
@@ -281,9 +283,9 @@ async def test_only_the_fresh_writes_are_left(seed, run_type, rules):
     ],
 )
 async def test_concurrent_fresh_writes_merge_although_a_backlog_reaches_both_regions_first(
-    rules, first, second, expected
+    old, first, second, expected
 ):
-    async with erasing_sites([rules] * 3) as sites:
+    async with erasing_sites(old) as sites:
         ams, iad, late = sites
         await ams.request()
         await iad.hear(ams)
@@ -300,13 +302,15 @@ async def test_concurrent_fresh_writes_merge_although_a_backlog_reaches_both_reg
         assert [site.shown(ANN) for site in sites] == [expected] * 3
 
 
+STALE_FIELDS = {"add": {"/n": STALE_AMOUNT}, "insert": {"/tags": ["stale"]}}
 FRESH_FIELDS = {"add": {"/n": 2}, "insert": {"/tags": ["new"]}}
 
 
-@pytest.mark.parametrize("rules", [1, 2])
-async def test_a_region_that_lacks_a_writer_s_report_keeps_its_adds_and_inserts(rules):
-    async with erasing_sites([rules] * 3) as sites:
+@pytest.mark.parametrize("old", [NAMES, ()], ids=["old", "new"])
+async def test_a_region_that_lacks_a_writer_s_report_keeps_its_adds_and_inserts(old):
+    async with erasing_sites(old) as sites:
         ams, writer, late = sites
+        await write_in_turn(sites, *((site, STALE_FIELDS) for site in sites))
         await ams.request()
         await writer.hear(ams)
         await writer.sweep()
@@ -322,14 +326,15 @@ async def test_a_region_that_lacks_a_writer_s_report_keeps_its_adds_and_inserts(
         assert [site.shown(ANN) for site in sites] == [{"n": 2, "tags": ["new"]}] * 3
 
 
-@pytest.mark.parametrize("rules", [1, 2])
+@pytest.mark.parametrize("old", [NAMES, ()], ids=["old", "new"])
 @pytest.mark.parametrize("has_seen", [False, True])
 async def test_a_late_region_s_delete_takes_only_the_adds_that_it_would_without_an_erasure(
-    rules, has_seen
+    old, has_seen
 ):
     async def merged_fields(*, is_erased):
-        async with erasing_sites([rules] * 3) as sites:
+        async with erasing_sites(old) as sites:
             ams, _, late = sites
+            await ams.upgrade()
             if is_erased:
                 await ams.request()
             await write_in_turn(sites, (ams, {"document": {}}), (ams, FRESH_FIELDS))
@@ -339,6 +344,6 @@ async def test_a_late_region_s_delete_takes_only_the_adds_that_it_would_without_
             await exchange_all(sites)
             return [site.shown(ANN) for site in sites]
 
-    expected = {} if has_seen and rules == 2 else {"n": 2, "tags": ["new"]}
+    expected = {} if has_seen and not old else {"n": 2, "tags": ["new"]}
     assert await merged_fields(is_erased=False) == [expected] * 3
     assert await merged_fields(is_erased=True) == [expected] * 3

@@ -84,15 +84,13 @@ def has_dead_letters(region):
     return any(end for _, end in region.cluster.offsets(topics.DEADLETTER))
 
 
-def world_of(names, merge_rules):
-    settings = {**LEAN, "state": {"merge_rules": merge_rules}}
-    return World(names, settings=settings, rare=Timers.BESIDE_STATE)
+def world_of(names):
+    return World(names, settings=LEAN, rare=Timers.BESIDE_STATE)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("merge_rules", [1, 2])
-async def test_the_later_event_wins(merge_rules):
-    async with world_of(["east", "west"], merge_rules) as world:
+async def test_the_later_event_wins():
+    async with world_of(["east", "west"]) as world:
         await world.start()
         clients = [await world.enter_async_context(region.client()) for region in world]
         producers = [
@@ -113,16 +111,14 @@ async def test_the_later_event_wins(merge_rules):
             assert not has_dead_letters(region)
 
 
-@pytest.mark.parametrize("merge_rules", [1, 2])
-async def test_the_fake_client_orders_events_alike(merge_rules):
-    fake, entities = FakeClient(merge_rules=merge_rules), [f"vm-{number}" for number in range(60)]
+async def test_the_fake_client_orders_events_alike():
+    fake, entities = FakeClient(), [f"vm-{number}" for number in range(60)]
     expected = [await send_shuffled([fake], entity) for entity in entities]
     assert await documents(fake, entities) == expected
 
 
-@pytest.mark.parametrize("merge_rules", [1, 2])
-async def test_limits_and_untimed_writes(merge_rules):
-    async with world_of(["east"], merge_rules) as world:
+async def test_limits_and_untimed_writes():
+    async with world_of(["east"]) as world:
         await world.start()
         east = world["east"]
         client = await world.enter_async_context(east.client())
@@ -147,12 +143,11 @@ async def test_limits_and_untimed_writes(merge_rules):
             await write(writer, "vm", CHANGES[1], ago(seconds=1))
             await asyncio.sleep(1)
             assert (await client.get("vm")).document == {"n": number}
-        if merge_rules == 2:
-            await client.put("host", {"n": 2}, ttl_s=60, event_time=ago(seconds=10))
-            token = await client.put("host", {"n": 1}, ttl_s=90, event_time=ago(seconds=11))
-            host = await client.get("host", token=token)
-            assert (host.document, host.ttl_s) == ({"n": 2}, 60)
-            assert host.expires_at_ms / 1_000 - time.time() == pytest.approx(50, abs=1)
+        await client.put("host", {"n": 2}, ttl_s=60, event_time=ago(seconds=10))
+        token = await client.put("host", {"n": 1}, ttl_s=90, event_time=ago(seconds=11))
+        host = await client.get("host", token=token)
+        assert (host.document, host.ttl_s) == ({"n": 2}, 60)
+        assert host.expires_at_ms / 1_000 - time.time() == pytest.approx(50, abs=1)
         assert not has_dead_letters(east)
 
         # Older regions would refuse this record, so every region has to.
@@ -162,12 +157,11 @@ async def test_limits_and_untimed_writes(merge_rules):
         await world.until(lambda: has_dead_letters(east), 5, "dead letter")
 
 
-@pytest.mark.parametrize("merge_rules", [1, 2])
-async def test_a_conditional_write_takes_effect_or_fails(merge_rules):
-    async with world_of(["east"], merge_rules) as world:
+async def test_a_conditional_write_takes_effect_or_fails():
+    async with world_of(["east"]) as world:
         await world.start()
         node = await world.enter_async_context(world["east"].client())
-        for client in (node, FakeClient(merge_rules=merge_rules)):
+        for client in (node, FakeClient()):
             await client.put("vm", {"host": "h1"}, if_absent=True, event_time=ago(seconds=8))
             etag = (await client.get("vm", token=await client.patch("vm", {"/n": 1}))).etag
             with pytest.raises(DwcpError, match="give a later event_time"):
@@ -184,7 +178,7 @@ async def test_a_conditional_write_takes_effect_or_fails(merge_rules):
 
 
 async def test_a_patch_with_a_lifetime_may_overtake_its_put():
-    async with world_of(["east", "west"], 2) as world:
+    async with world_of(["east", "west"]) as world:
         await world.start()
         east, west = [await world.enter_async_context(region.client()) for region in world]
         for entity in ("before", "after", "untimed", "none"):

@@ -23,7 +23,7 @@ IDS = [f"vm-{number}" for number in range(12)]
 
 
 @pytest.fixture
-async def east(monkeypatch, request):
+async def east(monkeypatch):
     load = SnapshotLoad.load
 
     async def load_slowly(snapshot):
@@ -31,9 +31,8 @@ async def east(monkeypatch, request):
         await pause_s(LOAD_S)
 
     monkeypatch.setattr(handover, "LARGE_ENTITIES", 1)
-    rules = getattr(request, "param", 2)
-    state = {"partition_count": 2, "merge_rules": rules, "snapshot_interval_s": 2}
-    settings = LEAN | {"state": state | {"indexes": ["/n"], "merged_topic": True}}
+    state = {"partition_count": 2, "snapshot_interval_s": 2, "indexes": ["/n"]}
+    settings = LEAN | {"state": state}
     async with World(["east"], node_count=2, settings=settings, rare=Timers.BESIDE_STATE) as world:
         await world.start()
         await pause_s(2)
@@ -93,7 +92,7 @@ def logged(east, event):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("east", "slot"), [(1, 0), (2, 1)], indirect=["east"])
+@pytest.mark.parametrize("slot", [0, 1])
 async def test_a_restart_does_not_wait_for_a_load(east, slot):
     async with counting(east.slots[1 - slot], 2):
         await east.slots[slot].stop()

@@ -41,17 +41,17 @@ async def aged(*arguments, **options):
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("rules", "merge_rules"),
+    ("rules", "is_old"),
     [
-        (ONLY_TO_NEW, 1),
-        (ONLY_TO_NEW, 2),
-        ({"a": {"patients": ["b"]}, "b": {"cards": ["a"]}}, 2),
-        ({"n": {"patients": []}}, 1),
+        (ONLY_TO_NEW, True),
+        (ONLY_TO_NEW, False),
+        ({"a": {"patients": ["b"]}, "b": {"cards": ["a"]}}, False),
+        ({"n": {"patients": []}}, True),
     ],
 )
 @simulated
-async def test_a_region_of_two_nodes_is_added_under_writes(wire, rules, merge_rules):
-    world = await aged(MESH, rules, merge_rules, partition_count=2)
+async def test_a_region_of_two_nodes_is_added_under_writes(wire, rules, is_old):
+    world = await aged(MESH, rules, partition_count=2, is_old=is_old)
     world["n"].share([0], [1])
     await world.start("n")
     for _ in range(6):
@@ -64,7 +64,7 @@ async def test_a_region_of_two_nodes_is_added_under_writes(wire, rules, merge_ru
 @pytest.mark.long
 @simulated
 async def test_what_the_first_giver_lacks_is_awaited_across_a_restart(wire):
-    world = await aged(MESH, ONLY_TO_NEW, 2)
+    world = await aged(MESH, ONLY_TO_NEW)
     world.cut("a", "n")
     await world["n"].start()
     assert (await world.blocked("a")).key_spaces == ("patients",)
@@ -293,7 +293,7 @@ async def test_nothing_is_taken_until_every_origin_s_rules_are_known(wire):
 
 @simulated
 async def test_encrypted_entities_arrive_readable_and_clear_text_does_not(wire, tmp_path):
-    world = await enter(Aged(["an"], {}, 2))
+    world = await enter(Aged(["an"], {}))
     for region in world:
         region.configure(**encrypted(tmp_path, "patients"))
         region.configure(encryption={"clear_text": "withhold"})
@@ -316,7 +316,7 @@ async def test_encrypted_entities_arrive_readable_and_clear_text_does_not(wire, 
 @pytest.mark.long
 @simulated
 async def test_an_overdue_entity_is_unheard_for_a_grace_after_a_transfer():
-    world = await aged(["an"], ONLY_TO_NEW, 2)
+    world = await aged(["an"], ONLY_TO_NEW)
     await world.produce("a", {"entity": "patients/ann", "document": {}, "ttl_s": 2})
     await world.expire_logs()
     await world["n"].start()
@@ -351,7 +351,7 @@ async def test_a_small_partition_takes_one_parcel_and_few_requests(wire):
         if not call.is_done and node.exchange.transfers.taking():
             requests.append(call.name)
 
-    world, requests = await aged(["an"], {}, 2, partition_count=4), []
+    world, requests = await aged(["an"], {}, partition_count=4), []
     node = world["n"].launch()
     node.on_call = count
     await world["n"].settled()

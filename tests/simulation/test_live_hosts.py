@@ -107,7 +107,6 @@ async def test_only_a_dead_host_expires(fault, names):
         await world.start()
         home = world["a"]
         dwcp = await world.enter_async_context(home.client())
-        await world.until(lambda: home.node.manager.active[0].amender.is_on, 30, "merge rules 2")
         async with in_background(put_regularly(dwcp)), in_background(produce_regularly(home)):
             await dwcp.put("dead", {}, ttl_s=TTL_S)
             await asyncio.sleep(3)

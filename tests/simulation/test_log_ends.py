@@ -26,8 +26,6 @@ async def regions():
     regions = [MemoryRegion(name, new_cluster(PARTITION_COUNT)) for name in ("ams", "iad")]
     for region in regions:
         await region.restart()
-        for partition in region.manager.active.values():
-            await partition.amender.switch()
         await region.fold()
     yield regions
     for region in regions:

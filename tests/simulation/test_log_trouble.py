@@ -8,6 +8,7 @@ import pytest
 
 from connectors.errors import LogDivergedError, TopicIdChangedError
 from connectors.log import LogRecord, NewRecord
+from schemas.amendments import SWITCH
 from schemas.errors import ConfigError, NoLeaderError
 from schemas.log_trouble import (
     ForeignSnapshotError,
@@ -65,12 +66,15 @@ class Troubled(AssignedRegion):
 
 @pytest.fixture
 async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Troubled]:
+    """Its snapshot holds offsets 0 to 9 of both topics, which end at 20."""
     monkeypatch.setattr(managers, "RETRY_S", 0.02)
     monkeypatch.setattr(managers, "TROUBLE_S", 0.02)
     made = Troubled("ams")
     made.manager.assign(range(4))
     await made.until_held(*range(4))
-    await made.append(10)
+    headers = origin_headers(Origin("iad", 1, 0))  # as at offset 0 of our own log
+    made.cluster.append(topics.REPLICA, 1, NewRecord(None, SWITCH, headers))
+    await made.append(9)
     await made.manager.snapshot_all()
     await made.append(10)
     yield made

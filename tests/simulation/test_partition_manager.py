@@ -157,7 +157,7 @@ async def test_what_is_left_out_during_a_recovery_is_applied_by_it(
     site.manager.assign({0})
     await until_holds(site, 0)
 
-    assert site.manager.view.store.partitions[0].vector == {"ams": 1}
+    assert site.manager.view.store.partitions[0].vector == {"ams": offset + 1}
 
 
 async def test_no_snapshot_covers_a_record_before_its_dead_letter_is_written(
@@ -205,7 +205,7 @@ async def test_a_partition_is_taken_though_records_come_all_the_time(
     site.manager.assign({0})
     await until_holds(site, 0)
 
-    assert site.manager.view.store.partitions[0].vector == {"ams": written}
+    assert site.manager.view.store.partitions[0].vector == {"ams": 1 + written}  # and the switch
 
 
 async def test_a_hole_behind_a_rebalance_is_filled_from_the_log(

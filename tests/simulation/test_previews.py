@@ -57,7 +57,9 @@ async def ship(origin, peer, end=None, entity="vm"):
     await origin.settle()
     end = end or origin.stored(topics.STATE)[-1].offset + 1
     cursor = peer.partition.replicas.cursor(origin.name)
-    tail = ReviewedTail(origin.log, {0: cursor}, lambda _: origin.partition.reviewed, Progress())
+    tail = ReviewedTail(
+        origin.log, {0: cursor}, lambda _: origin.partition.amender.reviewed, Progress()
+    )
     documents = []
     async with contextlib.aclosing(tail.follow()) as fetches:
         while cursor < end:
@@ -212,7 +214,7 @@ async def test_a_backlog_beyond_the_memory_limit_is_read_again(sites, monkeypatc
 async def test_a_partition_that_waits_for_its_review_holds_up_no_other(monkeypatch):
     monkeypatch.setattr(review_queue, "HELD_BYTES_MAX", 1)
     monkeypatch.setattr(reviewed_tail, "CATCH_UP_S", 0.01)
-    log = MemoryLog(new_cluster(2))
+    log = MemoryLog(new_cluster(2, is_switched=False))  # so that offsets count the changes
     reviewed = {0: Reviewed(0, 0), 1: Reviewed(3, 0)}
     tail = ReviewedTail(log, {0: 0, 1: 0}, lambda held: reviewed[held.partition], Progress())
     async with contextlib.aclosing(tail.follow()) as fetches, asyncio.timeout(30):
@@ -228,7 +230,7 @@ async def test_a_partition_that_waits_for_its_review_holds_up_no_other(monkeypat
 
 
 async def test_what_all_partitions_have_held_leaves_in_pieces_that_fit_a_unit():
-    log = MemoryLog(new_cluster(12))
+    log = MemoryLog(new_cluster(12, is_switched=False))
     starts = dict.fromkeys(range(12), 0)
     amendment = NewRecord(None, event_header("Amendment") + bytes(300_000), reviewed_header(7))
     for partition in starts:
@@ -426,7 +428,6 @@ async def test_a_member_that_has_not_arrived_is_not_taken_for_discarded(sites):
     await write(ams, {"insert": {"/keys": ["alice"]}})
     await sync(sites)
     sin = await Site("sin").restart()
-    await sin.partition.amender.switch()
     await write(sin, {"insert": {"/keys": ["bob"]}})
     await ship(sin, ams)
     await write(iad, {"insert": {"/keys": ["carol"]}})
@@ -536,7 +537,6 @@ async def test_a_previewed_value_that_a_third_region_has_replaced_is_not_written
     ams, iad = sites
     sin = await Site("sin").restart()
     await lose_origin_after({"patch": {"/disks/-": 1}}, iad, ams)
-    await sin.partition.amender.switch()
     sin.clock.ahead_ms += 1_000
     await sin.produce({"patch": {"/disks": [2]}})
     await ship(sin, ams)

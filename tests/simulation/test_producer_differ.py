@@ -25,7 +25,8 @@ class Writing(MemoryRegion):
     def changes(self) -> list[Record]:
         """Return all changes of the log."""
         records = [r for partition in self.partitions for r in self.stored(topics.STATE, partition)]
-        return [change for r in records for change in decode_event(r.value)[1]["changes"]]
+        events = [decode_event(record.value)[1] for record in records]
+        return [change for event in events for change in event.get("changes", ())]
 
     async def until_shown(self, entity: str, document: Any) -> None:
         await until(lambda: self.shown(entity) == document, 10, f"{entity} shows {document}")

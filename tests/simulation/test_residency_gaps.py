@@ -256,16 +256,15 @@ async def test_a_giver_s_own_write_that_a_forbidden_one_replaced_is_reported(rem
     await ends_with(world, "n", {"by": "a"})
 
 
-@pytest.mark.parametrize("merge_rules", [2, also(1)])
+@pytest.mark.parametrize("is_old", [False, also(value=True)])
 @simulated
-async def test_a_looser_rule_brings_earlier_changes_while_writes_go_on(merge_rules):
-    world = await enter(Aged(["ab"], {}, merge_rules, partition_count=2))
+async def test_a_looser_rule_brings_earlier_changes_while_writes_go_on(is_old):
+    world = await enter(Aged(["ab"], {}, partition_count=2, is_old=is_old))
     world["b"].share([0], [1])
-    await world.start()
-    await world.sleep(3)
     await world.produce("a", {"entity": ANN, "add": {"/n": 1}, "insert": {"/tags": ["x", "y"]}})
     await world.produce("a", {"entity": "patients/gone", "document": {}})
-    await world.sleep(1)
+    await world.start()
+    await world.sleep(4)
     await rule(world, "a", patients=[])
     await world.produce("a", {"entity": ANN, "add": {"/n": 10}, "discard": {"/tags": ["x"]}})
     await world.produce("a", {"entity": "patients/gone", "document": None})
@@ -307,7 +306,7 @@ async def test_after_a_removed_rule_no_repair_undoes_the_changes_that_it_withhel
 @pytest.mark.long("test_anti_entropy_revives_nothing_after_a_rule_is_removed")
 @simulated
 async def test_a_refill_restores_no_member_that_was_discarded_unheard():
-    world = await enter(Aged(["ab"], {}, 2))
+    world = await enter(Aged(["ab"], {}))
     await world.start()
     await world.sleep(3)
     await world.produce("b", {"entity": ANN, "insert": {"/tags": ["x", "y"]}})
@@ -385,9 +384,8 @@ async def test_no_region_lacks_a_change_silently(seed):
 
 @simulated
 async def test_a_region_names_what_it_may_no_longer_hold_until_it_drops_that():
-    world = await enter(Aged(["ab"], {}, 2, partition_count=2))
+    world = await enter(Aged(["ab"], {}, partition_count=2))
     b = world["b"]
-    b.configure(state={"merged_topic": True})
     await world.start()
     await world.sleep(3)
     theirs, own = await world.write("a", 3, "patients"), await world.write("b", 2, "patients")
@@ -576,7 +574,7 @@ async def test_a_refill_revives_no_entity_whose_tombstone_was_collected(monkeypa
 @pytest.mark.parametrize("is_collected", [False, True])
 @simulated
 async def test_a_refill_restores_no_member_of_a_set_that_was_emptied(is_collected):
-    world = await enter(Aged(["ab"], {}, 2))
+    world = await enter(Aged(["ab"], {}))
     await world.start()
     await world.sleep(3)
     await world.produce("a", {"entity": ANN, "insert": {"/tags": ["x"]}})
@@ -603,7 +601,7 @@ async def test_a_refill_restores_no_member_of_a_set_that_was_emptied(is_collecte
 @pytest.mark.long("test_a_looser_rule_brings_earlier_changes_while_writes_go_on")
 @simulated
 async def test_a_refill_brings_the_delete_of_an_entity_with_a_lifetime():
-    world = await enter(Aged(["ab"], {}, 2))
+    world = await enter(Aged(["ab"], {}))
     await world.start()
     await world.sleep(3)
     await world.produce("a", {"entity": ANN, "document": {}, "ttl_s": 3_000})
@@ -677,7 +675,7 @@ async def test_a_refill_lets_other_work_run_between_buckets(monkeypatch):
 
 async def removed_unheard(monkeypatch, rule_regions="ab", edges=("ab",)):
     """Return a world in which b has removed an entity and a member, and has no trace of either."""
-    world = await enter(Aged(edges, {}, 2))
+    world = await enter(Aged(edges, {}))
     await world.start(*"ab")
     await world.sleep(3)
     await put(world, "a")

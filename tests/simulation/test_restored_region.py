@@ -215,16 +215,12 @@ async def test_a_dry_run_shows_who_has_taken_the_new_history():
     assert shown(ring["b"]) == {"n": 135}
 
 
-@pytest.mark.long_except("1")
-@pytest.mark.parametrize("merge_rules", [1, 2])
 @simulated
-async def test_the_remedy_keeps_the_writes_of_both_histories_once(merge_rules):
+async def test_the_remedy_keeps_the_writes_of_both_histories_once():
     line = await federate(["ab", "bc", "bd"], partition_count=1)
     a, b = line["a"], line["b"]
     await line.start("a", "b", "c")
     await line.sleep(2)
-    for name in "abc" if merge_rules == 2 else "":
-        await line[name].node.manager.get(0).amender.switch()
     settings, text = ProducerSettings(diff_bytes=1 << 20), "x" * 2_000
     async with StateProducer(*logs(line, "a"), name="service", settings=settings) as producer:
         await (await producer.put("vm/2", {"text": text, "v": 1}))

@@ -6,6 +6,7 @@ import aiohttp
 import pytest
 
 from streams import topics
+from streams.state.snapshots.format import MANIFEST_KEY
 from tests.harness.simulated.nodes.kafka import Outage
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
 
@@ -21,6 +22,15 @@ async def east():
         yield world["east"]
 
 
+def snapshots(region):
+    """Return their buckets and manifests. Every new owner leaves notes in the same topic."""
+    partitions = range(len(region.cluster.offsets(topics.SNAPSHOTS)))
+    records = [
+        r for p in partitions for r in region.cluster.read_uncommitted((topics.SNAPSHOTS, p))
+    ]
+    return [record for record in records if record.key.startswith((b"bucket/", MANIFEST_KEY))]
+
+
 async def seconds_until_it_holds_all(node):
     return await node.world.until(lambda: len(node.manager.active) == 4, 30, "takeover")
 
@@ -32,20 +42,20 @@ async def test_records_pass_fausts_agents(east):
 
 async def test_a_stopped_node_writes_snapshots_and_leaves_its_group(east):
     leaving, survivor = east.nodes
-    before = east.cluster.offsets(topics.SNAPSHOTS)
+    before = snapshots(east)
     await leaving.stop()
-    assert east.cluster.offsets(topics.SNAPSHOTS) != before
+    assert snapshots(east) != before
     assert await seconds_until_it_holds_all(survivor) < 1
 
 
 async def test_a_killed_node_does_neither(east):
     victim, survivor = east.nodes
-    before = east.cluster.offsets(topics.SNAPSHOTS)
+    before = snapshots(east)
     victim.kill()
     with pytest.raises(aiohttp.ClientConnectorError):
         await victim.get("/status")
     assert 5 < await seconds_until_it_holds_all(survivor) < 8
-    assert east.cluster.offsets(topics.SNAPSHOTS) == before
+    assert snapshots(east) == before
 
 
 @pytest.mark.parametrize(("fault", "cure"), [("pause", "resume"), ("unplug", "plug_in")])

@@ -26,8 +26,6 @@ async def running(*regions, **state):
     state = {"partition_count": COUNT} | state
     async with World(regions, settings=LEAN | {"state": state}, rare=Timers.BESIDE_STATE) as world:
         await world.start()
-        owned = [part for region in world for part in region.node.manager.active.values()]
-        await world.until(lambda: all(part.amender.is_on for part in owned), 60, "merge rules 2")
         await pause_s(2)
         yield world
 

@@ -42,21 +42,17 @@ RACES = {
 }
 
 
-@pytest.fixture(params=[1, 2], ids=["rules 1", "rules 2"])
-async def world(request):
-    settings = LEAN | {"state": {"partition_count": 1, "merge_rules": request.param}}
+@pytest.fixture
+async def world():
+    settings = LEAN | {"state": {"partition_count": 1}}
     async with World(["east", "west"], settings=settings, rare=Timers.BESIDE_STATE) as world:
         await world.start()
         await pause_s(2)
-        for region in world:
-            assert (await region.node.read("/status"))["merge_rules"]["in_force"] == request.param
         yield world
 
 
 async def write(region, entity, change):
     status, answer = await region.node.post("/state", {"entity": entity, **change})
-    if status == 400 and "ttl_s" in change:  # merge rules 1 have no lifetimes
-        status, answer = await region.node.post("/state", {"entity": entity, **PUT})
     assert status == 200, answer
 
 
@@ -107,7 +103,9 @@ async def test_an_older_event_counts_in_every_region(world):
 
 
 @pytest.mark.parametrize("change", [put("vm", '{"n":2}'), avro_patch("vm", set_field("/n", 2))])
-async def test_a_slow_clock_s_change_counts_unless_its_amendment_lets_it_win(world, change):
+async def test_a_slow_clock_s_change_does_not_count_because_its_amendment_lets_it_win(
+    world, change
+):
     east, _ = world
     now_ms = time.time_ns() // 1_000_000
     produce(east, put("vm", '{"n":1}'), pack_stamp(now_ms))
@@ -115,11 +113,10 @@ async def test_a_slow_clock_s_change_counts_unless_its_amendment_lets_it_win(wor
     produce(east, avro_patch("vm", add_to_field("/boots", 1)), pack_stamp(now_ms - 100))
     await pause_s(1)
 
-    has_amendments = east.node.config.state.merge_rules == 2
     for region in world:
         document = (await region.node.read("/state/vm"))["document"]
-        assert document == {"n": 2 if has_amendments else 1, "boots": 1}
-        assert await superseded(region) == ({} if has_amendments else {"east": 1})
+        assert document == {"n": 2, "boots": 1}
+        assert await superseded(region) == {}
 
 
 async def test_neither_a_duplicate_nor_a_replay_counts_again(world):

@@ -112,6 +112,7 @@ async def test_the_search_reads_avro_keys_and_dead_letters_and_ends_with_compact
     assert "orders is your topic" in printed
 
     east.produce(ann, None)
+    await asyncio.sleep(1)  # for the tombstones
     for topic in (TOPIC, OUTPUT, MERGED):
         for partition in range(2):
             east.cluster.compact((topic, partition))

@@ -6,7 +6,7 @@ import pytest
 
 from schemas.errors import LogUnavailableError
 from streams.state.merged.records import version_of
-from streams.topics import STATE
+from streams.topics import TABLES
 from tests.harness.simulated.merged import aborting_shared_transactions
 from tests.harness.simulated.table_schedule import run_schedule
 from tests.harness.simulated.tables import TOPIC, sites
@@ -80,7 +80,7 @@ async def test_rows_and_tombstones_of_an_aborted_shared_transaction_get_new_vers
                 east.produce(key, rows.get(key))
             await east.shows(rows, within_s=2)  # before a check of the topic would mend it
 
-        lost = [record for one in aborted if one.topic != STATE for record in one.records]
+        lost = [record for one in aborted if one.topic.startswith(TABLES) for record in one.records]
         versions = {record.key: version_of(record.headers) for record in east.records()}
         assert {record.value is None for record in lost} == {False, True}
         assert all(versions[record.key] > version_of(record.headers) for record in lost)

@@ -7,6 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from connectors.log import NewRecord
+from schemas.partitioning import partition_of
 from streams.state.admin.operators import dead_letters
 from streams.state.tables import letters
 from streams.state.tables.io.replay_requests import replay_table_letters
@@ -137,6 +138,9 @@ async def test_add_warns_of_change_events_and_refuses_them_beside_plain_rows(eas
     connect = struct(after=struct(n="int64"), source=struct(ts_ms="int64"), op="string")
     avro = record(after=record("Value", n="long"), source=record("S", ts_ms="long"), op="string")
     value = enveloped(connect, change) if form == "Connect" else change
+    (asked, other), number = east.region.nodes, partition_of("orders/a", 2)
+    east.region.group.place({asked.name: [number], other.name: [1 - number]})  # it sees that row
+    await east.region.settled()
     east.produce("a", value, schema=avro if form == "Avro" else None)
     for number in range(20):
         east.produce(f"k{number}", None)

@@ -18,8 +18,8 @@ RESIDENCY = {"residency": {"key_spaces": {"patients": []}}}
 REDIALS_S = 12
 
 
-def new_world(names=("east", "west"), merge_rules=1, **options):
-    settings = LEAN | {"state": {"partition_count": 2, "merge_rules": merge_rules}}
+def new_world(names=("east", "west"), **options):
+    settings = LEAN | {"state": {"partition_count": 2}}
     return World(names, settings=settings, rare=Timers.BESIDE_STATE, **options)
 
 
@@ -65,9 +65,9 @@ async def stranger_knowing_another_west(world):
 
 
 @pytest.mark.long_except("plain")
-@pytest.mark.parametrize("case", ["plain", "rules 2", "far", "slow Kafka", "residency"])
+@pytest.mark.parametrize("case", ["plain", "far", "slow Kafka", "residency"])
 async def test_it_is_never_ready_until_it_has_the_right_kafka(case):
-    options = {"rules 2": {"merge_rules": 2}, "far": {"delay_ms": 300}}.get(case, {})
+    options = {"delay_ms": 300} if case == "far" else {}
     async with new_world(**options) as world:
         east, west = world
         if case == "residency":  # east then opens a session to it, and sends its directory

@@ -14,10 +14,13 @@ from tests.harness.simulated.topology import Federation
 
 
 class Aged(Federation):
-    """Its region `n` is the new one."""
+    """Its region `n` is the new one. With `is_old`, the others' logs begin under merge rules 1."""
 
-    def __init__(self, edges, rules, partition_count=1):
+    def __init__(self, edges, rules, partition_count=1, *, is_old=False):
         super().__init__(edges, partition_count)
+        self._old = [region.name for region in self if is_old and region.name != "n"]
+        for name in self._old:
+            self[name].cluster.recreate(topics.STATE)  # without its switch
         self.model = ResidencyModel(dict(rules))
         for region in self:
             region.configure(residency={"key_spaces": rules.get(region.name, {})})
@@ -27,6 +30,8 @@ class Aged(Federation):
         return [region for region in self if region.nodes]
 
     async def age(self):
+        if self._old:
+            await self.write_round(self._old)
         await asyncio.gather(*(region.start() for region in self if region.name != "n"))
         await self.write_round()
         await self.write_round()

@@ -254,7 +254,7 @@ async def _produce_amended(federation, load, writers, seed):
     blocker = load.add_writer("a")
     blocker.is_in_doubt = True  # it may be lost with its origin
     await blocker.produce([{"document": VM}, AMENDED[1]])
-    await origin.node.manager.view.progress.until(lambda: partition.reviewed.end >= end, 5)
+    await origin.node.manager.view.progress.until(lambda: partition.amender.reviewed.end >= end, 5)
 
 
 async def _restart(federation, name):
