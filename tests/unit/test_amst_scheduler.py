@@ -3,6 +3,7 @@
 import pytest
 
 from schemas.errors import UnexpectedMessageError
+from transport.amst.frame_size import SMALL_BYTES
 from transport.amst.limits import CONTROL_STREAM, FRAMES_AHEAD_MAX, SchedulerLimits
 from transport.amst.piece import Piece
 from transport.amst.scheduler import SendScheduler
@@ -201,6 +202,19 @@ def test_a_report_that_waited_does_not_put_off_the_copy_of_a_later_frame() -> No
     made.poll(400 * MS)
 
     assert made.take(2, 400 * MS) is piece
+
+
+def test_a_slow_frame_counts_although_its_report_ends_with_a_copied_one() -> None:
+    made = scheduler(1, 2, overdue_ms=100)
+    submit(made, bytes(SMALL_BYTES), b"mark")
+    taken(made, 1)
+    taken(made, 2)
+    made.lose_stream(2)
+    taken(made, 1)
+
+    made.on_report(FLOW, 2, (), 2_000 * MS)
+
+    assert made.overdue_ns == 6_000 * MS
 
 
 def test_frames_of_a_stream_that_delivers_are_not_copied_until_it_stops():

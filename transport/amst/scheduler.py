@@ -19,7 +19,7 @@ from typing import Final
 from schemas.errors import UnexpectedMessageError
 from transport.amst.doubt import Doubt
 from transport.amst.flow import OutgoingFlow
-from transport.amst.frame_size import FrameSize
+from transport.amst.frame_size import SMALL_BYTES, FrameSize
 from transport.amst.limits import (
     CONTROL_STREAM,
     FRAMES_AHEAD_MAX,
@@ -255,8 +255,9 @@ class SendScheduler:
         pieces = [p for p in state.out.values() if held.covers(p.sequence, p.sequence + 1)]
         for piece in pieces:
             # The report of small frames may have waited; only for the last one is that short.
-            if piece.takes == 1 and (piece is pieces[-1] or len(piece) > URGENT_BYTES_MAX):
-                error_ns = now_ns - piece.sent_ns - self.delivery_ns
+            if piece.takes == 1 and (piece is pieces[-1] or len(piece) >= SMALL_BYTES):
+                self._last_delivery_ns = now_ns - piece.sent_ns
+                error_ns = self._last_delivery_ns - self.delivery_ns
                 self.delivery_ns += error_ns // (_SMOOTHING if self.delivery_ns else 1)
             state.early[piece.sequence] = len(piece)
             state.early_bytes += len(piece)
@@ -264,7 +265,6 @@ class SendScheduler:
         state.move_base(before)
         if pieces and (newest := pieces[-1]).takes == 1:
             delivered_bytes = sum(self.counters.reported.values()) - newest.reported_before_bytes
-            self._last_delivery_ns = now_ns - newest.sent_ns
             self.window.observe(delivered_bytes, self._last_delivery_ns)
 
     def poll(self, now_ns: int) -> list[int]:
