@@ -13,6 +13,7 @@ from tests.harness.waiting import until
 
 WAIT_S = 10.0
 OLD, NEW = 20, 100  # the new log is the longer one: offsets alone say nothing
+SWITCHES = PARTITION_COUNT  # of each log
 REMEDY = "must return under another name"
 
 
@@ -43,7 +44,7 @@ async def test_its_log_is_not_taken_from_the_old_offsets(ams: Region, iad: Regio
         await until(lambda: link.status.state == "refused", WAIT_S, "the refusal")
 
     assert REMEDY in link.status.error
-    assert iad.count(topics.REPLICA) == OLD
+    assert iad.count(topics.REPLICA) == SWITCHES + OLD
 
 
 async def test_it_gets_no_state_that_would_remove_its_new_writes(ams: Region, iad: Region) -> None:
@@ -60,7 +61,7 @@ async def test_its_kafka_is_not_read_directly(ams: Region, iad: Region) -> None:
     await claim_region(ams.log, "ams")
 
     assert REMEDY in await fallback_refusal(iad, ams)
-    assert iad.count(topics.REPLICA) == OLD
+    assert iad.count(topics.REPLICA) == SWITCHES + OLD
 
 
 async def test_an_operator_can_accept_the_new_log(ams: Region, iad: Region) -> None:
@@ -68,8 +69,9 @@ async def test_an_operator_can_accept_the_new_log(ams: Region, iad: Region) -> N
     for partition in range(PARTITION_COUNT):
         await accept(iad.log, "iad", partition, {"ams": 0})
     iad = await iad.restarted()
+    both_logs = 2 * SWITCHES + OLD + NEW
     async with iad.listening(), shipping(ams, "iad", iad.address):
-        await until(lambda: iad.count(topics.REPLICA) == OLD + NEW, WAIT_S, "the new log")
+        await until(lambda: iad.count(topics.REPLICA) == both_logs, WAIT_S, "the new log")
     iad = await iad.restarted()
 
     assert iad.manager.view.store.digest().entity_count == OLD + NEW

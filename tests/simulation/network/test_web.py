@@ -211,11 +211,13 @@ async def test_a_bad_body_is_refused_with_a_remedy_and_does_no_harm(node: WebNod
     ],
 )
 async def test_of_several_changes_all_are_taken_or_none(node: WebNode, bad: Json) -> None:
+    ends = await node.log.end_offsets(topics.STATE)
+
     status, _ = await node.post("/state", {"changes": [put("good", {}), bad, put("good too", {})]})
     await node.producer.flush()
 
     assert status == 400
-    assert await node.log.end_offsets(topics.STATE) == dict.fromkeys(range(4), 0)
+    assert await node.log.end_offsets(topics.STATE) == ends
 
 
 async def test_a_body_in_a_charset_nobody_knows_is_json_all_the_same(node: WebNode) -> None:

@@ -75,7 +75,7 @@ async def test_a_read_waits_for_what_another_region_wrote(node: WebNode) -> None
     status, body = await waiting
 
     assert (status, body["document"]) == (200, {"n": 2})
-    assert read_token(body["token"]) == {partition: {"us-east": 6}}
+    assert read_token(body["token"]) == {partition: {"eu-west": 1, "us-east": 6}}
 
 
 async def test_who_does_not_want_to_wait_is_told_or_served(node: WebNode) -> None:
@@ -205,7 +205,7 @@ async def test_a_service_merges_concurrent_values_of_its_own_entities(node: WebN
         await hear(
             node, int(kind == "vm"), patch(kind, write_concurrent("/n", 3), entity_type=kind)
         )
-        token = f"{node.manager.view.store.partition_of(kind)}.eu-west.0"
+        token = f"{node.manager.view.store.partition_of(kind)}.eu-west.1"  # the switch
         await node.write({"entity": kind, "concurrent": {"/n": 2}, "token": token})
 
     assert (await node.get("/state/job"))[1]["document"] == {"n": {"/n": 3}}
