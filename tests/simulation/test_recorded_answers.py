@@ -9,6 +9,7 @@ import re
 import pytest
 
 from tests.harness.operations import record
+from tests.harness.surface.recorded import AGREEMENT_KEYS
 from tests.harness.upgrade.recorded import released_answers
 
 # The wrong answers in the record: a pattern for `EXAMPLE; VARIANT; ANSWER`, and the right answer.
@@ -21,6 +22,12 @@ CORRECTIONS = {
     # The drill looked at the topics of only one node.
     r"POST /mirror/drill; forwarded; .*": "200 x-ndjson",
 }
+# The keys that are gone: a pattern for `EXAMPLE`, and their paths in the body.
+REMOVALS = {
+    # They described how regions agreed on their merge rules.
+    r"GET /overview.*": ["merge_rules"],
+    r"GET /status": [f"merge_rules.{key}" for key in AGREEMENT_KEYS],
+}
 # A flag in these spellings was ignored or refused.
 SPELLINGS = {"True": "true", "1": "true", "False": "false"}
 
@@ -32,7 +39,16 @@ def expected_entry(recorded, example, variant):
     for pattern, summary in CORRECTIONS.items():
         if re.fullmatch(pattern, f"{example}; {variant}; {entry.summary}"):
             return record.Entry(summary, {})
+    for pattern, paths in REMOVALS.items():
+        for path in paths if re.fullmatch(pattern, example) else ():
+            entry = entry._replace(shape=without(entry.shape, f"body.{path}"))
     return entry
+
+
+def without(shape, path):
+    first, _, rest = path.partition(".")
+    kept = {key: part for key, part in shape.items() if key != first}
+    return kept | {first: without(shape[first], rest)} if rest and first in shape else kept
 
 
 def differences_from(recorded, answers):

@@ -17,6 +17,11 @@ RETIRED = (
     *("choices", "dictionary_hits", "forgotten", "window_restarts", "zstd_levels", "zstd_units"),
     *("dictionaries", "evicted_by_peers", "documents", "is_holding"),
 )
+# What `merge_rules` of the status said about the regions' agreement; see docs/releases/0.9.0.md.
+AGREEMENT_KEYS = ("setting", "unswitched", "waiting_for", "troubles")
+_AGREEMENT = re.compile(
+    rf"json (GET /overview: \.merge_rules|.*\.merge_rules\.({'|'.join(AGREEMENT_KEYS)}))\b"
+)
 
 
 def save_surface(commit, entries):
@@ -36,6 +41,7 @@ def load_surface(commit):
     for line in (FOLDER / f"{commit}.txt").read_text().splitlines():
         subject, _, details = line.partition(": ")
         entries.update([f"{subject}: {detail}" for detail in details.split()] or [subject])
+    entries = {entry for entry in entries if not _AGREEMENT.match(entry)}
     return {entry for entry in entries if not (commit == FIRST and _is_retired(entry))}
 
 
