@@ -4,7 +4,7 @@ Nothing here comes from the system under test: it is what a stranger with a stoc
 an HTTP client knows.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
@@ -62,6 +62,8 @@ class StateRecord(NamedTuple):
     digest: bytes
     """Of key, value, headers and timestamp."""
     changes: Sequence[Change]
+    amendment: Mapping[str, Any] | None = None
+    """Decoded, if the record is one."""
 
 
 class ReplicaRecord(NamedTuple):

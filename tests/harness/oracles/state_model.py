@@ -1,7 +1,7 @@
 """What all regions have to hold, from the state topics alone.
 
-The changes are folded by the replay of `merging.py`. Only chained patches are resolved here, as
-docs/reference/merge-rules.md says: each is a whole document, its base with fields laid over it.
+Changes and amendments are folded by the replay of `merging.py`. Only chained patches are resolved
+here, as docs/reference/topics.md says: each is a whole document, its base with fields laid over it.
 """
 
 import json
@@ -10,7 +10,7 @@ from typing import Any
 
 from tests.harness.oracles.history import Change, Entities, StateRecord
 from tests.harness.oracles.json_document import split
-from tests.harness.oracles.merging import Step, Write, replay
+from tests.harness.oracles.merging import Step, Write, amendment, replay
 
 _Bases = dict[tuple[str, str], tuple[int | None, str | None]]
 """Stamp and text of the last whole document, by producer and entity."""
@@ -31,6 +31,8 @@ def _writes(logs: Mapping[str, Sequence[StateRecord]]) -> Iterator[Write]:
     for region, records in logs.items():
         bases: _Bases = {}
         for record in records:
+            if record.amendment is not None:
+                yield amendment(record.amendment, region, record.offset)
             for index, change in enumerate(record.changes):
                 whole = _unchained(change, bases)
                 if whole is not None:

@@ -5,7 +5,6 @@ import hashlib
 import json
 from collections.abc import Iterator
 from io import BytesIO
-from pathlib import Path
 from typing import Any, Final
 
 import fastavro
@@ -21,6 +20,9 @@ _HEADER_BYTES: Final = 10
 _ORIGIN: Final = ("dwcp-origin-region", "dwcp-origin-partition", "dwcp-origin-offset")
 _GAP: Final = "dwcp-origin-gap"  # after a transaction marker, such as one that a node restores
 _TIME_ONLY: Final = ("dwcp-mark", b"t")  # a producer's time mark gets it on its way
+_PREVIEW: Final = "dwcp-preview"
+_NOT_SHIPPED: Final = ("dwcp-reviewed-end", "dwcp-undo", "dwcp-undo-previewed")
+_RECORD_KINDS: Final = ("StateChange", "StateBatch", "Amendment", "RulesSwitch")
 _KEPT: Final = ROOT / "schemas" / "avro" / "history"
 
 
@@ -28,18 +30,21 @@ def read_state(bootstrap: str) -> list[StateRecord]:
     """Read a region's own state topic, without the marks of time that nodes write for ever."""
     records = []
     for partition, offset, record in _read(bootstrap, STATE):
-        if changes := decode(record.value or b"", record.timestamp):
-            records.append(StateRecord(partition, offset, _digest(record), changes))
+        if _is_time_mark(content := _decode(record)):
+            continue
+        changes = _changes(content, record.timestamp)
+        amendment = content if "steps" in content else None
+        records.append(StateRecord(partition, offset, _digest(record), changes, amendment))
     return records
 
 
 def read_replica(bootstrap: str) -> list[ReplicaRecord]:
-    """Read a region's replica topic, without marks of time."""
+    """Read a region's replica topic, without marks of time and previews of amendments."""
     records = []
     for partition, offset, record in _read(bootstrap, REPLICA):
-        if not decode(record.value or b"", record.timestamp):
-            continue
         headers = dict(record.headers)
+        if _PREVIEW in headers or _is_time_mark(_decode(record)):
+            continue
         region, *place = (headers.get(name, b"").decode() for name in _ORIGIN)
         origin = (region, *(int(number or -1) for number in place))
         rest = tuple(header for header in record.headers if header[0] not in (*_ORIGIN, _GAP))
@@ -56,13 +61,20 @@ def encode(change: dict[str, Any]) -> bytes:
     return _MAGIC + fingerprint + out.getvalue()
 
 
-def decode(value: bytes, append_time_ms: int) -> list[Change]:
+def _decode(record: Content) -> Any:
     """Decode a record of a state topic, whichever kept schema it was written with."""
+    value = record.value or b""
     schema = _by_fingerprint()[value[len(_MAGIC) : _HEADER_BYTES]]
-    record: Any = fastavro.schemaless_reader(BytesIO(value[_HEADER_BYTES:]), schema, None)
-    changes = record.get("changes", [record])
-    producer = record.get("producer", "")
-    return [_change(change, append_time_ms, producer) for change in changes]
+    return fastavro.schemaless_reader(BytesIO(value[_HEADER_BYTES:]), schema, None)
+
+
+def _is_time_mark(content: dict[str, Any]) -> bool:
+    return content.get("changes") == []
+
+
+def _changes(content: dict[str, Any], append_time_ms: int) -> list[Change]:
+    changes = [content] if "operation" in content else content.get("changes", [])
+    return [_change(change, append_time_ms, content.get("producer", "")) for change in changes]
 
 
 def _change(change: dict[str, Any], append_time_ms: int, producer: str) -> Change:
@@ -100,13 +112,14 @@ def _schema(name: str) -> tuple[bytes, Any]:
 
 @functools.cache
 def _by_fingerprint() -> dict[bytes, Any]:
-    names = [path.name for path in Path(_KEPT).glob("State*.avsc")]
+    names = [path.name for kind in _RECORD_KINDS for path in _KEPT.glob(f"{kind}.*.avsc")]
     return dict(_schema(name) for name in names)
 
 
 def _digest(record: Content) -> bytes:
     """Return what tells whether two records are equal: of key, value, time and headers."""
-    record = record._replace(headers=tuple(one for one in record.headers if one != _TIME_ONLY))
+    shipped = (one for one in record.headers if one != _TIME_ONLY and one[0] not in _NOT_SHIPPED)
+    record = record._replace(headers=tuple(shipped))
     return hashlib.blake2b(repr(record).encode(), digest_size=16).digest()
 
 
