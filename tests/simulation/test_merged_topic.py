@@ -50,6 +50,7 @@ PARTITION = partition_of("a", len(PARTITIONS))
 @pytest.fixture
 async def region():
     async with MergedWorld() as world:
+        world[REGION].configure(state={"merged_topic": False})  # `replace_node` turns it on
         yield world[REGION]
 
 
