@@ -84,7 +84,8 @@ async def test_a_region_that_gets_no_deletes_erases_and_is_searched(restriction)
         assert await documents(world) == [None] * 3
         assert (code, report["waiting"], report["unsearched"]) == (1, [], [])
         assert [(row["region"], row["topic"]) for row in report["readable"]] == [
-            ("c", topics.STATE)
+            ("c", topics.STATE),
+            ("c", topics.MERGED),
         ]
         assert not topics_with(world["a"], ANN) | topics_with(world["b"], ANN)
         assert ANN not in str(world.events)
