@@ -104,6 +104,12 @@ class SettingPrefix(enum.StrEnum):
         "How far a partition that was added to `dwcp.state` is rerouted",
         _ALWAYS_KEPT,
     )
+    MISPLACED = (
+        "misplaced/latest",
+        _NOTE,
+        "About when a change was last produced to the wrong partition",
+        _ALWAYS_KEPT,
+    )
     SCHEMAS = ("schemas/NAME", _NOTE, "What the ids of the Schema Registry have meant")
     TABLE = ("table/TOPIC", _COMMAND, "A shared table")
     TABLE_ROWS = ("table-rows/TOPIC", _NOTE, "That a topic's records have become rows")

@@ -50,11 +50,6 @@ class ReroutingRegion(MemoryRegion):
         await self.manager.recover_all()
         return self
 
-    async def switch_rules(self):
-        for owned in self.manager.active.values():
-            await owned.amender.switch()
-        await self.settle()
-
     async def produce(self, partition, value):
         if isinstance(value, dict):
             value = json.dumps(value).encode()
@@ -79,3 +74,52 @@ class ReroutingRegion(MemoryRegion):
         resender = await Resender.of(self.log)
         for name, letter in (await dead_letters(self.log)).items():
             await replay_letter(self.log, name, letter, resender)
+
+
+def any_operation(dice):
+    number = dice.randrange(1, 1_000)
+    tags = dice.sample("wxyz", 2)
+    return dice.choice(
+        (
+            {"add": {"/n": number}},
+            {"add": {"/stats/n": number}},
+            {"add": {"/disks/0/gb": 1}},
+            {"insert": {"/tags": tags}},
+            {"discard": {"/tags": tags}},
+            {"concurrent": {"/owner": number}},
+            {"patch": {"/n": number}},
+            {"patch": {"/stats": {"n": number}}},
+            {"patch": {"/power": str(number)}},
+            {"patch": {"/tags": tags}},
+            {"patch": {"/disks": [{"gb": number}]}},
+            {"patch": {"/disks/0/gb": number}},
+            {"patch": {"/disks/-": {"gb": number}}},
+            {"remove": [dice.choice(("/disks/0", "/disks", "/n", "/stats", "/tags", "/owner"))]},
+        )
+    )
+
+
+def any_document(dice):
+    number = dice.randrange(1, 1_000)
+    members = {
+        "power": str(number),
+        "n": number,
+        "stats": {"n": number},
+        "tags": dice.sample("wxyz", 2),
+        "disks": [{"gb": number}, {"gb": 2}],
+    }
+    return {name: value for name, value in members.items() if dice.random() < 0.7}
+
+
+def any_change(dice):
+    kind = dice.random()
+    if kind < 0.25:
+        return {"document": None if kind < 0.04 else any_document(dice)}
+    change = any_operation(dice)
+    if kind < 0.6:
+        other = any_operation(dice)
+        (operation,) = other
+        if operation in change and operation != "remove":
+            return {operation: change[operation] | other[operation]}
+        return other | change
+    return change

@@ -2,6 +2,7 @@
 
 import itertools
 
+from connectors.log import LogRecord
 from schemas.amendments import SWITCH
 from schemas.changes import dump_document
 from schemas.field_writes import field_deltas
@@ -12,6 +13,7 @@ from streams.state.crdt.entity_records import vector_of
 from streams.state.crdt.merging import merge_bucket
 from streams.state.crdt.outcomes import Position
 from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
+from streams.state.partitions.write_reader import WriteReader
 from streams.state.rules.amending import Amending
 from streams.state.snapshots.format import (
     MANIFEST_KEY,
@@ -46,12 +48,14 @@ class Region:
         self.name, self.world, self.cipher = name, world, cipher
         self.skew_ms = 0
         self.log = []
+        self.headers = {}  # by offset
         self.refused = []
         self.state = PartitionState(0, 1)
         self.state.expiry.peers = lambda: world.regions.keys() - {name}
         self.amending = Amending(name, self.state, cipher)
 
-    def append(self, value):
+    def append(self, value, headers=()):
+        self.headers[len(self.log)] = headers
         self.log.append((value, self.world.now_ms + self.skew_ms))
         return len(self.log) - 1
 
@@ -70,11 +74,22 @@ class Region:
         for offset, (value, time_ms) in itertools.islice(
             enumerate(origin.log[start:], start), count
         ):
-            outcome = self.state.apply(value, Position(origin.name, offset, time_ms), reviewer)
+            position = Position(origin.name, offset, time_ms)
+            if self.world.has_copies:
+                self._witness(
+                    LogRecord(offset, time_ms, None, value, origin.headers[offset]), position
+                )
+            outcome = self.state.apply(value, position, reviewer)
             if origin is not self and self.name in self.state.switches:
                 self.amending.note_merged(outcome.touched)
             refusals = self.amending.take_refusals() + outcome.rejected
             self.refused += [offset for _ in refusals if origin is self]
+
+    def _witness(self, record, position):
+        recent = self.amending.recent
+        recent.complete_from_ms = 0
+        for recent.current in WriteReader(self.name, self.state).writes_of(record, position):
+            recent.add(recent.current)
 
     def amend(self):
         for correction in self.amending.corrections.take():
@@ -110,7 +125,9 @@ class Region:
         state.reach(state.vector)
         state.expiry.peers = self.state.expiry.peers
         state.heard_ms.update(self.state.heard_ms)
+        recent = self.amending.recent  # an owner reads those from the logs again
         self.state, self.amending = state, Amending(self.name, state, self.cipher)
+        self.amending.recent = recent
 
     def take_state(self, giver):
         """Join another region's entities, as a state transfer does."""
@@ -132,8 +149,9 @@ class Region:
 class World:
     """Iterating over it gives its regions."""
 
-    def __init__(self, *names, merge_rules=2, cipher=None):
+    def __init__(self, *names, merge_rules=2, cipher=None, has_copies=False):
         self.now_ms = APPENDED_MS
+        self.has_copies = has_copies
         self.regions = {name: Region(name, self, cipher) for name in names}
         for region in self if merge_rules == 2 else ():
             region.switch()

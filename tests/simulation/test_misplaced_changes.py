@@ -50,11 +50,8 @@ async def yield_to_tasks(count=50):
         await asyncio.sleep(0)
 
 
-@pytest.mark.parametrize("merge_rules", [1, 2])
 @pytest.mark.parametrize("source", [AWAY, COUNT + 1])
-async def test_every_format_takes_effect(region, source, merge_rules):
-    if merge_rules == 2:
-        await region.switch_rules()
+async def test_every_format_takes_effect(region, source):
     region.cluster.grow(topics.STATE, COUNT + 2)
     add = field_delta("/n", "add", 1)
     others = [patch(f"vm-{number}", add) for number in range(8)]
@@ -73,7 +70,6 @@ async def test_every_format_takes_effect(region, source, merge_rules):
 )
 async def test_a_partition_keeps_its_order_whenever_its_owner_is_killed(region, draw, seed):
     dice, model, refused = Random(seed), JsonDocument(), 0
-    await region.switch_rules()
     region.cluster.grow(topics.STATE, COUNT + 1)
     source = COUNT if seed % 3 == 2 else AWAY
     for _ in range(15):
@@ -95,10 +91,7 @@ async def test_a_partition_keeps_its_order_whenever_its_owner_is_killed(region, 
     assert len(await region.reasons()) == refused
 
 
-@pytest.mark.parametrize("merge_rules", [1, 2])
-async def test_between_partitions_time_decides(region, merge_rules):
-    if merge_rules == 2:
-        await region.switch_rules()
+async def test_between_partitions_time_decides(region):
     tag = {"entity": "e", "insert": {"/tags": ["a", "b"]}}
     discard = event(patch("e", field_delta("/tags", "discard", "a")))
     discard_b = event(patch("e", field_delta("/tags", "discard", "b")))
@@ -123,6 +116,7 @@ async def test_between_partitions_time_decides(region, merge_rules):
 async def test_a_converted_discard_does_not_take_its_offset_along(region):
     for _ in range(5):  # further than the other partition
         await region.produce(HOME, {"entity": "e", "insert": {"/tags": ["a", "b"]}})
+    region.ahead_ms += 1
     await region.produce(AWAY, exact(field_delta("/tags", "discard", "a")))
     await region.settle()
 
@@ -167,6 +161,7 @@ async def test_a_discard_covers_an_insert_behind_an_open_transaction(region, mon
     await region.settle()
     region.cluster.open_transactions[topics.STATE, HOME] = 1
     await region.produce(HOME, {"entity": "e", "insert": {"/tags": ["a", "b"]}})
+    region.ahead_ms += 1
     await region.produce(AWAY, event(patch("e", field_delta("/tags", "discard", "a"))))
     await region.apply_new(AWAY)
     await yield_to_tasks()
@@ -189,7 +184,7 @@ async def test_discards_share_their_questions_to_kafka(region, monkeypatch):
     await region.settle()
 
     assert sorted(region.shown("e")["tags"]) == [0, 5, 10, 15]
-    assert asked.call_count <= 2
+    assert asked.call_count <= 4  # two of them for the reviews, one for each topic
 
 
 async def test_a_copy_keeps_its_trace(region):
@@ -198,7 +193,7 @@ async def test_a_copy_keeps_its_trace(region):
     await region.log.append(topics.STATE, AWAY, [record])
     await region.settle()
 
-    assert trace in region.stored(topics.STATE, HOME)[0].headers
+    assert trace in region.stored(topics.STATE, HOME)[-1].headers
 
 
 async def test_a_large_batch_lets_other_work_go_on(region, monkeypatch):
@@ -217,8 +212,7 @@ async def test_a_large_batch_lets_other_work_go_on(region, monkeypatch):
     assert events.index("other work") < 600
 
 
-async def test_a_slow_clock_loses_no_write_under_merge_rules_2(region):
-    await region.switch_rules()
+async def test_a_slow_clock_loses_no_write(region):
     await region.produce(HOME, {"entity": "e", "document": {"v": 1}})
     region.ahead_ms += 1
     slow = pack_stamp(wall_ms() - 60_000)
@@ -338,7 +332,7 @@ async def test_a_backlog_that_retention_deletes_gets_a_dead_letter(region):
     await region.produce(AWAY, ADD)
     await region.apply_new(AWAY)
     await region.manager.get(AWAY).snapshot()
-    region.cluster.truncate(topics.STATE, AWAY, 1)
+    region.cluster.truncate(topics.STATE, AWAY, region.stored(topics.STATE, AWAY)[-1].offset + 1)
     region.cluster.leaderless.clear()
     await region.produce(AWAY, ADD)
     await region.settle()

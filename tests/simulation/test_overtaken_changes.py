@@ -1,165 +1,263 @@
-"""A misplaced change that another overtakes ends as in one of their two orders, or says why not."""
+"""A misplaced change that another overtakes ends before that one, or is a dead letter."""
 
-import asyncio
 import copy
-import json
 from random import Random
 
 import pytest
 
 from connectors.ciphertext.jwe import Key
 from connectors.encryption import Encryption
-from connectors.log import LogRecord, NewRecord
-from connectors.memory.log import MemoryWriter
+from connectors.log import LogRecord
 from schemas.changes import set_field
 from schemas.clocks import pack_stamp
 from schemas.partitioning import partition_of
+from schemas.registry import encode_event
 from streams import topics
 from streams.state.admin.operators import dead_letters
+from streams.state.partitions import witness
 from streams.state.records.dead_letters import Place
-from streams.state.records.rerouting import Misplaced, lacks_seen, rerouted
+from streams.state.records.rerouting import (
+    LastStamps,
+    Misplaced,
+    in_log_order,
+    lacks_seen,
+    rerouted,
+)
+from tests.harness.conversions import faust_json
+from tests.harness.memory_region import wall_ms
+from tests.harness.oracles.acknowledged_order import Acknowledged, possible_documents
 from tests.harness.oracles.json_document import JsonDocument
-from tests.harness.rerouting import COUNT, ReroutingRegion, elsewhere
+from tests.harness.rerouting import COUNT, ReroutingRegion, any_change, any_document, elsewhere
 from tests.harness.reviewed_regions import World as ReviewedRegions
 from tests.harness.reviewed_regions import avro_change
-from tests.harness.simulated.nodes.world import LEAN, World
 
 HOME, AWAY = partition_of("e", COUNT), elsewhere("e")
-PROMPT_MS, OVERDUE_MS = 14_000, 15_000
 ADD_1000, ADD_1, RESET = {"add": {"/n": 1_000}}, {"add": {"/n": 1}}, {"patch": {"/n": 0}}
 APPEND = {"patch": {"/l/-": 4}}
+DISKS = {"document": {"l": [{"gb": 1}, {"gb": 2}]}}
 
 
-async def race(region, before, misplaced, overtaking, wait_ms):
+async def produce(region, partition, change, after_ms=2):
+    region.ahead_ms += after_ms
+    await region.produce(partition, {"entity": "e", **change} if type(change) is dict else change)
+
+
+async def race(region, before, misplaced, overtaking, *, gap_ms=2, wait_ms=0):
     """Let a change land in its own partition between some misplaced ones and their copies."""
-    await region.switch_rules()
-    steps = [(HOME, change) for change in before]
-    steps += [(AWAY, change) for change in misplaced] + [(HOME, overtaking)]
-    for partition, change in steps:
-        region.ahead_ms += 2
-        await region.produce(partition, {"entity": "e", **change})
+    await produce(region, HOME, before)
+    await region.settle()
+    for change in misplaced:
+        await produce(region, AWAY, change)
+    await produce(region, HOME, overtaking, gap_ms)
     region.ahead_ms += wait_ms
     await region.settle()
 
 
+@pytest.mark.parametrize("wait_ms", [0, 100_000])
 @pytest.mark.parametrize(
     ("before", "misplaced", "overtaking", "expected"),
     [
-        (ADD_1000, RESET, ADD_1, {"n": 0}),
-        (ADD_1000, {"document": {"n": 100}}, {"add": {"/n": -1}}, {"n": 100}),
-        (ADD_1000, {"remove": ["/n"]}, ADD_1, {}),
-        (ADD_1000, {"document": None}, ADD_1, None),
-        ({"document": {"l": [1]}}, {"document": {"l": [2, 3]}}, APPEND, {"l": [2, 3]}),
-        ({"document": {"l": [1]}}, {"patch": {"/l/-": 2}}, APPEND, {"l": [1, 4, 2]}),
+        (ADD_1000, RESET, ADD_1, {"n": 1}),
+        (ADD_1000, {"document": {"n": 100}}, {"add": {"/n": -1}}, {"n": 99}),
+        (ADD_1000, {"remove": ["/n"]}, ADD_1, {"n": 1}),
+        (ADD_1000, ADD_1, ADD_1, {"n": 1_002}),
+        (ADD_1000, RESET, {"patch": {"/n": 5}}, {"n": 5}),
+        (ADD_1000, {"patch": {"/l": [1]}}, {"patch": {"/l": [2]}}, {"n": 1_000, "l": [2]}),
+        (ADD_1000, {"document": {"a": 1}}, ADD_1 | {"patch": {"/a": 2}}, {"n": 1_001, "a": 2}),
+        (ADD_1000, ADD_1 | {"patch": {"/a": 1}}, {"document": {"a": 2}}, {"n": 1_001, "a": 2}),
+        (ADD_1000, {"document": None}, {"document": {"a": 1}}, {"a": 1}),
+        (ADD_1000, {"document": {"n": 0}}, {"document": {"a": 1}}, {"a": 1}),
+        (ADD_1000, {"document": {"m": 100}}, {"add": {"/m": -1}}, {"n": 1_000, "m": 99}),
+        ({"insert": {"/s": [1]}}, {"document": {"s": [2]}}, {"insert": {"/s": [3]}}, {"s": [2, 3]}),
         (
-            {"document": {}},
-            {"document": {"l": [{"gb": 5}]}},
-            {"patch": {"/l/0/gb": 50, "/a": 1}},
-            {"l": [{"gb": 5}]},
+            DISKS,
+            {"patch": {"/l/0/gb": 5}},
+            {"patch": {"/l/1/gb": 6}},
+            {"l": [{"gb": 5}, {"gb": 6}]},
         ),
-        (
-            {"document": {"tags": ["a"]}},
-            {"patch": {"/tags": ["b"], "/a": "old"}},
-            {"insert": {"/tags": ["c"]}, "patch": {"/a": "new"}},
-            {"tags": ["b"], "a": "old"},
-        ),
+        (DISKS, {"add": {"/l/0/gb": 1}}, {"add": {"/l/0/gb": 1}}, {"l": [{"gb": 3}, {"gb": 2}]}),
     ],
 )
-async def test_it_acts_wholly_where_its_copy_lands(before, misplaced, overtaking, expected):
+async def test_both_end_in_order(before, misplaced, overtaking, expected, wait_ms):
     async with ReroutingRegion() as region:
-        await race(region, [before], [misplaced], overtaking, PROMPT_MS)
+        await race(region, before, [misplaced], overtaking, wait_ms=wait_ms)
 
         assert (region.shown("e"), await region.reasons()) == (expected, [])
 
 
-@pytest.mark.parametrize("wait_ms", [0, OVERDUE_MS])
+@pytest.mark.parametrize(
+    ("before", "misplaced", "overtaking", "gap_ms"),
+    [
+        (ADD_1000 | {"patch": {"/a": 1}}, {"document": None}, ADD_1, 2),
+        (ADD_1000, {"patch": {"/n": "text"}}, ADD_1, 2),
+        (DISKS, {"document": {"l": [2, 3]}}, APPEND, 2),
+        (DISKS, {"patch": {"/l/-": 2}}, APPEND, 2),
+        (DISKS, {"remove": ["/l/0"]}, {"patch": {"/l/0/gb": 5}}, 2),
+        (ADD_1000, RESET, ADD_1, 0),
+        (ADD_1000, {"document": {"n": 0}}, ADD_1, 0),
+        (DISKS, {"document": {"a": 1}}, {"document": {"a": 2}}, 0),
+        (DISKS, {"document": {"a": 1}}, {"patch": {"/b": 2}}, 0),
+        (DISKS, {"patch": {"/a": 1}}, {"patch": {"/a": 2}}, 0),
+    ],
+)
+async def test_otherwise_it_is_a_dead_letter_that_has_not_acted(
+    before, misplaced, overtaking, gap_ms
+):
+    model = JsonDocument()
+    model.write(before)
+    model.write(overtaking)
+    async with ReroutingRegion() as region:
+        await race(region, before, [misplaced], overtaking, gap_ms=gap_ms)
+        (letter,) = (await dead_letters(region.log)).values()
+        assert (region.shown("e"), letter["reason"]) == (model.value, "Conflict")
+        assert "partitioner=murmur2_random" in letter["detail"]
+
+        await (await region.restart()).replay_letters()
+        await region.settle()
+        assert region.shown("e") == model.value
+
+
 @pytest.mark.parametrize(
     ("misplaced", "overtaking", "expected"),
     [
-        (ADD_1, ADD_1, {"n": 1_002}),
-        (RESET, {"patch": {"/n": 5}}, {"n": 5}),
-        ({"patch": {"/l": [1]}}, {"patch": {"/l": [2]}}, {"n": 1_000, "l": [2]}),
-        ({"patch": {"/a": "old"}}, ADD_1 | {"patch": {"/a": "new"}}, {"n": 1_001, "a": "new"}),
-        ({"document": {"a": "old"}}, ADD_1 | {"patch": {"/a": "new"}}, {"n": 1_001, "a": "new"}),
-        ({"insert": {"/s": [1]}}, {"insert": {"/s": [2]}}, {"n": 1_000, "s": [1, 2]}),
-        (
-            {"insert": {"/s": [1]}, "patch": {"/a": "old"}},
-            {"insert": {"/s": [2]}, "patch": {"/a": "new"}},
-            {"n": 1_000, "s": [1, 2], "a": "new"},
-        ),
-        (ADD_1 | {"patch": {"/a": "old"}}, {"document": {"a": "new"}}, {"n": 1_001, "a": "new"}),
-        ({"document": None}, {"document": {"a": 1}}, {"a": 1}),
-        ({"document": {"n": 0}}, {"document": {"a": 1}}, {"a": 1}),
-        ({"document": {"m": 100}}, {"add": {"/m": -1}}, {"n": 1_000, "m": 99}),
-        ({"patch": {"/m": 100}}, {"add": {"/m": -1}}, {"n": 1_000, "m": 99}),
-        ({"document": {"s": []}}, {"insert": {"/s": [1]}}, {"n": 1_000, "s": [1]}),
+        ({"document": {"a": 1}}, ADD_1, {"a": 1, "n": 1_001}),
+        ({"patch": {"/a": 1}}, {"patch": {"/b": 2}}, {"a": 1, "b": 2, "n": 1_000}),
+        ({"document": {"a": 1}}, {"document": {"a": 1}}, {"a": 1, "n": 1_000}),
+        (ADD_1, RESET, {"n": 1}),
     ],
 )
-async def test_elsewhere_time_decides_however_long_it_waits(
-    misplaced, overtaking, expected, wait_ms
-):
+async def test_a_tie_refuses_only_what_could_undo_the_other_write(misplaced, overtaking, expected):
     async with ReroutingRegion() as region:
-        await race(region, [ADD_1000], [misplaced], overtaking, wait_ms)
+        await race(region, ADD_1000, [misplaced], overtaking, gap_ms=0)
 
         assert (region.shown("e"), await region.reasons()) == (expected, [])
 
 
-@pytest.mark.parametrize("wait_ms", [0, OVERDUE_MS])
-def test_an_entity_that_was_put_again_outlasts_its_earlier_delete(wait_ms):
-    world = ReviewedRegions("a")
-    (a,) = world
-    a.write({"document": {"a": 1}})
-    delete = written(a, {"document": None})
-    for change in ({"document": {"a": 2}}, {"patch": {"/b": 3}}, ADD_1, ADD_1, APPEND):
-        world.now_ms += 2
-        a.write(change)
-    world.now_ms += wait_ms
-    a.append(delete)
+@pytest.mark.parametrize(
+    ("overtaking", "expected", "reasons"),
+    [(ADD_1, {"n": 1}, []), ({"patch": {"/n": 5}}, {"n": 5}, ["Conflict"])],
+)
+async def test_a_slow_clock_does_not_make_the_later_write_the_earlier(
+    overtaking, expected, reasons
+):
+    async with ReroutingRegion() as region:
+        slow = pack_stamp(wall_ms() - 1_000)
+        change = avro_change("ams", {"entity": "e", **overtaking}, hybrid_timestamp=slow)
+        await race(region, ADD_1000, [RESET], encode_event("StateChange", change))
 
-    assert world.sync() == {"a": 2, "b": 3, "n": 2, "l": {"-": 4}}
-    assert a.amending.take_partial_documents() == []
+        assert (region.shown("e"), await region.reasons()) == (expected, reasons)
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+@pytest.mark.parametrize("source", [AWAY, COUNT])
+@pytest.mark.parametrize("converted", ["misplaced", "overtaking", "neither"])
+async def test_order_holds_for_every_way_of_a_change(converted, source, is_restarted):
+    reset = faust_json(patch={"/n": 0}) if converted == "misplaced" else RESET
+    add = faust_json(add={"/n": 1}) if converted == "overtaking" else ADD_1
+    async with ReroutingRegion() as region:
+        region.cluster.grow(topics.STATE, COUNT + 1)
+        for _ in range(2):  # the partition reads its log again only for the first copy
+            for partition, change in ((HOME, add), (source, reset), (HOME, add), (HOME, add)):
+                await produce(region, partition, change)
+            await region.manager.get(HOME).settle(with_amendments=True)
+            if is_restarted:
+                await region.manager.get(HOME).snapshot()
+                await region.restart()
+            await region.settle()
+
+            assert (region.shown("e"), await region.reasons()) == ({"n": 2}, [])
+
+
+async def test_a_backlog_beyond_memory_keeps_a_lone_producer_right_and_undoes_no_add(monkeypatch):
+    monkeypatch.setattr(witness, "READ_BYTES_MAX", 3_000)
+    monkeypatch.setattr(witness, "KEPT_BYTES_MAX", 9_000)
+    async with ReroutingRegion() as region:
+        await produce(region, HOME, ADD_1000)
+        await produce(region, AWAY, RESET)
+        for number in range(50):
+            await produce(region, AWAY, {"patch": {"/a": number}}, after_ms=100)
+            await produce(region, HOME, ADD_1)
+        await region.settle()
+
+        assert region.shown("e") == {"n": 1_050, "a": 49}
+        assert await region.reasons() == ["Conflict"]
+
+
+async def test_a_partition_stops_watching_a_minute_after_its_last_copy():
+    async with ReroutingRegion() as region:
+        await race(region, ADD_1000, [RESET], ADD_1)
+        recent = region.manager.get(HOME).amender.amending.recent
+        assert recent.current is not None
+
+        await produce(region, HOME, ADD_1, after_ms=witness.WATCH_MS + 1_000)
+        await region.settle()
+        assert recent.current is None
 
 
 async def test_a_refused_patch_takes_no_other_along():
     async with ReroutingRegion() as region:
-        misplaced = [RESET, {"patch": {"/a": "old", "/b": 1}}]
-        await race(region, [ADD_1000], misplaced, ADD_1 | {"patch": {"/a": "new"}}, OVERDUE_MS)
+        misplaced = [{"patch": {"/n": "text"}}, {"patch": {"/a": "old", "/b": 1}}]
+        await race(region, ADD_1000, misplaced, ADD_1 | {"patch": {"/a": "new"}})
 
         assert region.shown("e") == {"n": 1_001, "a": "new", "b": 1}
         assert await region.reasons() == ["Conflict"]
 
 
-async def test_an_overdue_patch_is_a_conflict_also_when_it_is_replayed():
-    async with ReroutingRegion() as region:
-        await race(region, [ADD_1000], [RESET | {"add": {"/m": 1}}], ADD_1, OVERDUE_MS)
-        assert (region.shown("e"), await region.reasons()) == ({"n": 1_001}, ["Conflict"])
-
-        await region.replay_letters()
-        await region.settle()
-        assert (region.shown("e"), await region.reasons()) == ({"n": 1_001}, ["Conflict"])
-
-
-@pytest.mark.parametrize("is_overtaken", [False, True])
 @pytest.mark.parametrize(
     ("misplaced", "expected"),
     [(RESET | {"add": {"/n": 0.5}}, {"n": 0.5}), (ADD_1 | {"remove": ["/n"]}, {})],
 )
-async def test_one_change_can_reset_a_counter_and_add_to_it(misplaced, expected, is_overtaken):
+async def test_one_change_can_reset_a_counter_and_add_to_it(misplaced, expected):
     async with ReroutingRegion() as region:
-        other = ADD_1 if is_overtaken else ADD_1 | {"entity": "another"}
-        await race(region, [ADD_1000], [misplaced], other, 0)
+        await race(region, ADD_1000, [misplaced], ADD_1 | {"entity": "another"})
 
         assert region.shown("e") == expected
 
 
+class Misplacer:
+    """A producer that writes to one wrong partition. A test appends the copies."""
+
+    def __init__(self, region, partition=1):
+        self.region, self.partition, self.stamps = region, partition, LastStamps()
+        self.has_inserted = False
+
+    def write(self, change, after_ms=2, **fields):
+        """Return the value and headers of the copy."""
+        region = self.region
+        region.world.now_ms += after_ms
+        record = LogRecord(0, region.world.now_ms, None, b"", ())
+        stamp = fields.get("hybrid_timestamp") or pack_stamp(record.record_time_ms)
+        change = avro_change(region.name, change, **fields)
+        place = Place(topics.STATE, self.partition, 0, 0)
+        misplaced = Misplaced(place, record, "", change, stamp, 0)
+        stamp, self.stamps = in_log_order(misplaced, self.stamps)
+        is_limited = lacks_seen(misplaced, region.name) and not self.has_inserted  # as `SeenEnds`
+        seen_end = len(region.log) if is_limited else None
+        self.has_inserted |= misplaced.contributes
+        return rerouted(misplaced, region.name, stamp, seen_end)[1:3]
+
+
+def test_an_entity_that_was_put_again_outlasts_its_earlier_delete():
+    world = ReviewedRegions("a", has_copies=True)
+    (a,) = world
+    a.write({"document": {"a": 1}})
+    delete = Misplacer(a).write({"document": None})
+    for change in ({"document": {"a": 2}}, {"patch": {"/b": 3}}, ADD_1, ADD_1, APPEND):
+        world.now_ms += 2
+        a.write(change)
+    a.append(*delete)
+
+    assert (world.sync(), a.refused) == ({"a": 2, "b": 3, "n": 2, "l": {"-": 4}}, [])
+
+
 def test_a_reset_with_an_event_time_replaces_only_what_is_older():
-    world = ReviewedRegions("a")
+    world = ReviewedRegions("a", has_copies=True)
     (a,) = world
     stamp = pack_stamp(world.now_ms)
-    reset = written(a, RESET, change_id="p/1+event+late", hybrid_timestamp=stamp)
+    reset = Misplacer(a).write(RESET, change_id="p/1+event+late", hybrid_timestamp=stamp)
     world.now_ms += 2
     a.write(ADD_1)
-    a.append(reset)
+    a.append(*reset)
 
     assert world.sync() == {"n": 1}
 
@@ -168,136 +266,51 @@ def test_a_reset_with_an_event_time_replaces_only_what_is_older():
 @pytest.mark.parametrize(
     ("first", "second", "expected"),
     [
-        ({"document": {"n": 0, "a": 1}}, {"patch": {"/a": 2}}, {"n": 0, "a": 2}),
-        ({"document": {"n": 0, "a": 1}}, {"document": {"a": 2}}, {"a": 2}),
-        ({"document": None}, {"document": {"a": 2}}, {"a": 2}),
-        ({"patch": {"/n": 0, "/a": 1}}, {"patch": {"/a": 2}}, {"n": 0, "a": 2}),
+        ({"patch": {"/l/0/gb": 3}}, {"add": {"/l/0/gb": 1}}, {"l": [{"gb": 4}, {"gb": 9}]}),
+        ({"patch": {"/l/0/gb": 3}}, {"patch": {"/l/0": 4}}, {"l": [4, {"gb": 9}]}),
+        ({"document": None}, {"patch": {"/a": 2}}, {"l": [{"gb": 1}, {"gb": 9}], "a": 2}),
     ],
 )
 def test_the_next_change_of_its_partition_still_follows_it(first, second, expected, is_restarted):
-    world = ReviewedRegions("a", "b")
+    world = ReviewedRegions("a", "b", has_copies=True)
     a, _ = world
-    a.write(ADD_1000)
-    copies = [written(a, change) for change in (first, second)]
+    a.write(DISKS)
+    producer = Misplacer(a)
+    copies = [producer.write(change) for change in (first, second)]
     world.now_ms += 2
-    a.write(ADD_1 | {"patch": {"/a": 9}})
+    a.write({"patch": {"/l/1/gb": 9}})
     for record in copies:
-        a.append(record)
+        a.append(*record)
         if is_restarted:
             a.restart()
 
     assert world.sync() == expected
 
 
-async def test_an_encrypted_array_counts_as_one():
+async def test_a_refused_put_leaves_an_encrypted_entity_as_it_was():
     async with (
         ReroutingRegion() as region,
         Encryption(region.log, lambda: [Key("m", bytes(32))], ["patients"]) as keys,
     ):
-        world = ReviewedRegions("a", cipher=keys)
+        world = ReviewedRegions("a", cipher=keys, has_copies=True)
         (a,) = world
         patch = {"entity": "patients/1", "patch": {"/l": "replaced by the ciphertext"}}
+        put = {"entity": "patients/1", "document": {}}
 
-        def encrypted(path, value):
-            return keys.encrypt_content("patients/1", {"deltas": [set_field(path, value)]})
+        def encrypted(**content):
+            return keys.encrypt_content("patients/1", content)
 
-        a.write(patch, **encrypted("/l", ["Oncology"]))
-        record = written(a, patch, **encrypted("/l", ["Surgery"]))
+        a.write(put, **encrypted(document='{"l":["Oncology"]}'))
+        a.write(patch, **encrypted(deltas=[set_field("/name", "Ann")]))
+        record = Misplacer(a).write(put, **encrypted(document='{"l":["Surgery"]}'))
         world.now_ms += 2
-        a.write(patch, **encrypted("/l/-", "Neurology"))
-        a.append(record)
+        a.write(patch, **encrypted(deltas=[set_field("/l/-", "Neurology")]))
+        a.append(*record)
         world.sync()
 
-        assert a.read("patients/1") == {"l": ["Surgery"]}
-        assert not any(b"Surgery" in value for value, _ in a.log)
-
-
-async def test_status_warns_of_an_overdue_put_that_acted_in_part(monkeypatch):
-    settings = LEAN | {"state": {"merge_rules": 2}}
-    async with World(["east"], node_count=1, settings=settings) as world:
-        await world.start()
-        east, is_reachable = world["east"], asyncio.Event()
-        monkeypatch.setattr(MemoryWriter, "check_partition", lambda *_: is_reachable.wait())
-        for partition, change in ((HOME, ADD_1000), (AWAY, {"document": {"n": 0}}), (HOME, ADD_1)):
-            record = NewRecord(None, json.dumps({"entity": "e", **change}).encode())
-            await east.open_log().append(topics.STATE, partition, [record])
-            await asyncio.sleep(8)
-        is_reachable.set()
-        await asyncio.sleep(3)
-
-        status = await east.node.read("/status")
-        assert status["health"] == "ok"
-        (warning,) = (row for row in status["problems"] if "in part" in row["cause"])
-        assert (warning["kind"], warning["severity"]) == ("changes_misplaced", "warning")
-        assert f"partition {HOME}" in warning["cause"]
-        assert await dead_letters(east.open_log()) == {}
-
-
-def written(region, change, **fields):
-    """Return the copy of a change that a producer misplaces now."""
-    region.world.now_ms += 2
-    record = LogRecord(0, region.world.now_ms, None, b"", ())
-    stamp = fields.get("hybrid_timestamp") or pack_stamp(record.record_time_ms)
-    change = avro_change(region.name, change, **fields)
-    misplaced = Misplaced(Place(topics.STATE, 1, 0, 0), record, "", change, stamp, 0)
-    seen_end = len(region.log) if lacks_seen(misplaced, region.name) else None
-    return rerouted(misplaced, region.name, stamp, seen_end).value
-
-
-def any_operation(dice):
-    number = dice.randrange(1, 1_000)
-    tags = dice.sample("wxyz", 2)
-    return dice.choice(
-        (
-            {"add": {"/n": number}},
-            {"add": {"/stats/n": number}},
-            {"add": {"/disks/0/gb": 1}},
-            {"insert": {"/tags": tags}},
-            {"discard": {"/tags": tags}},
-            {"concurrent": {"/owner": number}},
-            {"patch": {"/n": number}},
-            {"patch": {"/stats": {"n": number}}},
-            {"patch": {"/power": str(number)}},
-            {"patch": {"/tags": tags}},
-            {"patch": {"/disks": [{"gb": number}]}},
-            {"patch": {"/disks/0/gb": number}},
-            {"patch": {"/disks/-": {"gb": number}}},
-            {"remove": [dice.choice(("/disks/0", "/disks", "/n", "/stats", "/tags", "/owner"))]},
-        )
-    )
-
-
-def any_document(dice):
-    number = dice.randrange(1, 1_000)
-    members = {
-        "power": str(number),
-        "n": number,
-        "stats": {"n": number},
-        "tags": dice.sample("wxyz", 2),
-        "disks": [{"gb": number}, {"gb": 2}],
-    }
-    return {name: value for name, value in members.items() if dice.random() < 0.7}
-
-
-def any_change(dice):
-    kind = dice.random()
-    if kind < 0.25:
-        return {"document": None if kind < 0.04 else any_document(dice)}
-    change = any_operation(dice)
-    if kind < 0.6:
-        other = any_operation(dice)
-        (operation,) = other
-        if operation in change and operation != "remove":
-            return {operation: change[operation] | other[operation]}
-        return other | change
-    return change
-
-
-def after(model, *changes):
-    """Return the document after some changes, and how many of them were refused."""
-    model = copy.deepcopy(model)
-    refused_count = sum(not model.write(change) for change in changes)
-    return model.value, refused_count
+        assert a.read("patients/1") == {"l": ["Oncology", "Neurology"], "name": "Ann"}
+        assert len(a.refused) == 1
+        assert not any(b"Oncology" in value or b"Ann" in value for value, _ in a.log)
 
 
 def fitting_change(dice, model):
@@ -305,51 +318,65 @@ def fitting_change(dice, model):
     while True:
         change = any_change(dice)
         lacks_array = "/disks/0" in change.get("remove", ()) and not has_array
-        if not lacks_array and after(model, change)[1] == 0:
+        if not lacks_array and copy.deepcopy(model).write(change):
             return change
 
 
-def judge_pair(seed, wait_ms):
-    """Return what is wrong with the result of one race, if anything."""
-    dice, model, world = Random(seed), JsonDocument(), ReviewedRegions("a", "b")
+def judge_race(seed, write_count):
+    """Return what is wrong with the result of some writes that overtake each other, if anything."""
+    dice, model, world = Random(seed), JsonDocument(), ReviewedRegions("a", "b", has_copies=True)
     a, b = world
-    history = [{"document": any_document(dice)}]
-    model.write(history[0])
-    a.write(history[0])
-    world.sync()
-    for _ in range(dice.randrange(5)):
+    history = []
+    for _ in range(dice.randrange(1, 6)):
         world.now_ms += 2
-        history.append(fitting_change(dice, model))
+        history.append(fitting_change(dice, model) if history else {"document": any_document(dice)})
         model.write(history[-1])
         dice.choice((a, b)).write(history[-1])
         world.sync()
 
-    misplaced, overtaking = any_change(dice), fitting_change(dice, model)
-    record = written(a, misplaced)
     world.now_ms += 2
-    writer = dice.choice((a, a, b))
-    writer.write(overtaking)
-    if writer is b or dice.random() < 0.5:  # else its amendment lands behind the copy
-        world.sync()
-    world.now_ms += wait_ms
-    a.append(record)
-    result = world.sync(), len(a.refused)
+    producers = {1: Misplacer(a, 1), 2: Misplacer(a, 2)}
+    copies = {1: [], 2: []}
+    writes, places, in_order = [], {}, copy.deepcopy(model)
+    for index in range(write_count):
+        change, gap_ms = fitting_change(dice, in_order), dice.choice((0, 2, 2))
+        in_order.write(change)
+        way = dice.choice((1, 1, 2, a, a, b)) if index else 1
+        writes.append((change, way if way in copies else way.name, gap_ms))
+        if way in copies:
+            copies[way].append((index, producers[way].write(change, gap_ms)))
+            continue
+        world.now_ms += gap_ms
+        if way is b:
+            world.sync()
+        stamp = pack_stamp(world.now_ms - dice.choice((0, 0, 3)))  # a producer's clock lags
+        places[index] = (way, way.write(change, hybrid_timestamp=stamp))
+        if way is b or dice.random() < 0.5:  # else its amendment lands behind the copies
+            world.sync()
+    world.now_ms += 2
+    while waiting := [some for some in copies.values() if some]:
+        index, record = dice.choice(waiting).pop(0)
+        places[index] = (a, a.append(*record))
+        if dice.random() < 0.5:
+            world.sync()
+    result = world.sync()
 
-    written_order, _ = after(model, misplaced, overtaking)
-    accepted = [after(model, overtaking, misplaced), (written_order, 0)]
-    if wait_ms >= OVERDUE_MS and "document" not in misplaced:
-        accepted.append((after(model, overtaking)[0], 1))
-    is_reported = wait_ms >= OVERDUE_MS and a.amending.take_partial_documents()
-    if result in accepted or (is_reported and "document" in misplaced):
+    acknowledged = [
+        Acknowledged(change, way in copies, places[index][1] in places[index][0].refused)
+        for index, (change, way, _) in enumerate(writes)
+    ]
+    if result in possible_documents(model, acknowledged):
         return None
-    return f"{seed=}: after {history}\n{misplaced=}\n{overtaking=}\n{result=}\n{accepted=}"
+    letters = [write.is_dead_letter for write in acknowledged]
+    expected = next(possible_documents(model, acknowledged), "no order")
+    return f"{seed=}: after {history}\n{writes=}\n{letters=}\n{result=}\n{expected=}"
 
 
-@pytest.mark.parametrize("wait_ms", [0, OVERDUE_MS])
+@pytest.mark.parametrize("write_count", [2, 4])
 @pytest.mark.parametrize(
     "block", [0, *(pytest.param(block, marks=pytest.mark.long) for block in range(1, 30))]
 )
-def test_a_pair_ends_as_in_one_of_its_orders_or_as_a_dead_letter(block, wait_ms):
-    for seed in range(block * 1_000, (block + 1) * 1_000):
-        fault = judge_pair(seed, wait_ms)
+def test_each_write_counts_in_order_or_is_a_dead_letter(block, write_count):
+    for seed in range(block * 300, (block + 1) * 300):
+        fault = judge_race(seed, write_count)
         assert fault is None, fault

@@ -124,6 +124,16 @@ class Run(NamedTuple):
         """The total as a number."""
         return _amount(self.total)
 
+    @property
+    def region(self) -> str:
+        """The region that has added."""
+        return self.name.split("/")[0]
+
+    @property
+    def first_offset(self) -> int:
+        """The offset of the first add in that region's log."""
+        return int(self.name.split("/")[1])
+
 
 class Sum(Contributions):
     """A counter that can be reset.
@@ -176,6 +186,20 @@ class Sum(Contributions):
             for (name, resetter), slot in self.slots.items()
             if run and name == run.name and resetter != region
         )
+
+    def live_add_count(self, region: str) -> int:
+        """Return how many of a region's last adds were neither reset nor retracted."""
+        if (run := self.run_of(region)) is None:
+            return 0
+        taken = (Run(*s.value[1:]) for k, s in self.slots.items() if _run_name(k) == run.name)
+        return run.add_count - max((part.add_count for part in taken), default=0)
+
+    def has_last_adds(self, region: str, offsets: Collection[int]) -> bool:
+        """Tell whether a region's last adds, given by their offsets, all count."""
+        run = self.run_of(region)
+        if run is None or len(offsets) > self.live_add_count(region):
+            return False
+        return run.first_offset <= min(offsets) and max(offsets) <= self.slots["", region].offset
 
     def retract(self, add: Run, write: Write, path: str) -> None:
         """Take back one add of the writer's run; `add` has its number and amount."""

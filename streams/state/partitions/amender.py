@@ -141,8 +141,6 @@ class Amender:
             self._refusals[refusal.version[2:]] = refusal.error
             if len(self._refusals) > REFUSALS_KEPT:
                 self._refusals.popitem(last=False)
-        for version in self.amending.take_partial_documents():
-            self._context.detours.note_partial(self._state.partition, version.offset)
         return outcome
 
     def note_merged(self, entities: list[Entity]) -> None:

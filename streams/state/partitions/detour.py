@@ -90,6 +90,7 @@ class Detour:
         self._refused: set[tuple[bytes, int]] = set()  # in this round, which may be tried again
         self._seen_ends = SeenEnds(self._context)
         self._committing = asyncio.Lock()
+        self._is_awaited = asyncio.Event()  # ends the pause between looks at a surplus partition
         self._task: asyncio.Task[None] | None = None
 
     @property
@@ -124,6 +125,7 @@ class Detour:
         self._has_begun |= self._context.detours.is_agreed
         self._latest_ms = max(self._latest_ms, record.record_time_ms)
         if self._has_begun and not self._note.covers(record):
+            self._context.detours.note_met()
             if not self.has_backlog:
                 self.next_offset = self._end = record.offset
             self.next_offset = min(self.next_offset, record.offset)
@@ -144,7 +146,10 @@ class Detour:
     async def settle(self) -> None:
         """Return when the changes that are known now have their copies; raises `DwcpError`."""
         if self._decode is not None:
-            self._end = await self._context.log_ends.decided(self._source)
+            decided_end = await self._context.log_ends.decided(self._source)
+            self._end = max(self._end, decided_end)
+            if self.has_backlog:
+                self._is_awaited.set()
         end, progress = self._end, self._context.view.progress
         await progress.until(lambda: self.next_offset >= end or not self._is_active, None)
         self._lifecycle.require_active()
@@ -192,7 +197,12 @@ class Detour:
             self._end = max(self._end, await self._context.log_ends.now(self._source))
             await self._work_off()
 
-        await self._retries().repeat(catch_up, POLL_S)
+        async def pause(pause_s: float) -> None:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._is_awaited.wait(), pause_s)
+            self._is_awaited.clear()
+
+        await self._retries().repeat(catch_up, POLL_S, sleep=pause)
 
     async def _round(self) -> None:
         self._lifecycle.require_active()
@@ -212,6 +222,8 @@ class Detour:
                     raise
                 end = record.offset
                 break
+        if changes:
+            await self._context.detours.give_notice(self._log)
         # A transaction with a partition that takes no writes would hold up our own, too.
         for target in {change.target for change in changes}:
             await self._writer.check_partition(STATE, target)

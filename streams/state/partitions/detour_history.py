@@ -10,7 +10,7 @@ from connectors.records import batches_until, records_until
 from schemas.errors import EventError
 from streams.state.partitions.context import PartitionContext
 from streams.state.records.dead_letters import read_dead_letter
-from streams.state.records.rerouting import CLOCKS_MS, Misplaced, lacks_seen, resent_offset
+from streams.state.records.rerouting import CLOCKS_MS, Misplaced, lacks_seen, resent_place
 from streams.topics import DEADLETTER, STATE
 
 ENTITIES_MAX: Final = 10_000  # whose last insert is remembered
@@ -42,8 +42,8 @@ async def resent_end(context: PartitionContext, source: int, first: LogRecord) -
     starts = await context.log.offsets_at(STATE, dict.fromkeys(targets, since_ms))
     end = first.offset
     async for _, record in records_until(context.log, STATE, starts, ends):
-        if record.headers and (offset := resent_offset(record, source)) is not None:
-            end = max(end, offset + 1)
+        if record.headers and (place := resent_place(record)) and place[0] == source:
+            end = max(end, place[1] + 1)
     return end
 
 

@@ -115,6 +115,7 @@ class OwnedPartition:
         collaborators = RunCollaborators(snapshots, self.replicas, converter, amender, detour)
         runs = RunApplier(context, state, lifecycle, collaborators)
         self._applier = RecordApplier(context, state, lifecycle, amender, runs)
+        self._witness = runs.witness
         self.positions: Mapping[str, int] = runs.positions
         self.pauses: Mapping[str, Pause] = runs.pauses
 
@@ -343,6 +344,7 @@ class OwnedPartition:
         await self.tell_guards(buckets.entities)
         await self._review_own_first(arrived_s)
         await self._check_own_log_covers(buckets)
+        self._witness.note_transfer()
         self.state.note_switches(buckets.switches)
         changed: list[Entity] = []
         for bucket, entities in buckets.entities.items():

@@ -42,6 +42,7 @@ from streams.state.partitions.detour import Detour
 from streams.state.partitions.hidden_records import HiddenRecords
 from streams.state.partitions.lifecycle import Lifecycle, Phase
 from streams.state.partitions.staleness import ages_ms
+from streams.state.partitions.witness import Witness
 from streams.state.records.conversion import kind_at_origin
 from streams.state.records.dead_letters import Place
 from streams.state.records.pauses import Pause
@@ -89,6 +90,7 @@ class RunApplier:
         positions: The next offset to apply, by topic.
         pauses: The topics of which nothing is applied now, and why.
         hidden: The records of our log that are appended, but cannot be reviewed yet.
+        witness: Collects what the reviews of rerouted changes need.
     """
 
     def __init__(
@@ -111,6 +113,7 @@ class RunApplier:
         self._converter = parts.converter
         self._amender = parts.amender
         self._detour = parts.detour
+        self.witness = Witness(context, state, parts.amender.amending.recent, self.positions)
 
     async def apply_own(self, records: Iterator[LogRecord]) -> int:
         """Apply a run of our log, and return how many of the records it has dealt with."""
@@ -128,7 +131,9 @@ class RunApplier:
         if first.size_bytes > topics.SHIPPED_BYTES_MAX:
             await self._refuse_too_large(first)
             return 1
-        run = chain((first,), takewhile(_is_ordinary, records))
+        if is_new and first.headers:
+            await self.witness.prepare(first)
+        run = chain((first,), takewhile(self._is_ordinary, records))
         count = await self._apply(STATE, self._region, ((record, record.offset) for record in run))
         self.hidden.note_applied()
         await self._amender.write_soon()
@@ -165,6 +170,8 @@ class RunApplier:
         for record, offset in run:
             copy_offset = None if is_own else record.offset
             position = _new_tuple(Position, (region, offset, record.record_time_ms, copy_offset))
+            if self.witness.is_watching:
+                self.witness.note(record, position)
             try:
                 outcome = apply(record, position)
             except UnknownSchemaError:
@@ -184,6 +191,12 @@ class RunApplier:
             applied.append((record, offset, outcome))
         self._note_applied(topic, region, applied)
         return len(applied)
+
+    def _is_ordinary(self, record: LogRecord) -> bool:
+        """Tell whether a record of our log can be applied without asking Kafka first."""
+        if record.size_bytes > topics.SHIPPED_BYTES_MAX or form_of(record.value, record.headers):
+            return False
+        return not record.headers or self.witness.is_prepared(record)
 
     async def _convert(self, origin: Origin, record: LogRecord) -> Pause | None:
         """Have a record's converted change appended to our log, or return what that waits for.
@@ -342,12 +355,6 @@ def consecutive(records: Sequence[LogRecord], start: int) -> Iterator[LogRecord]
 
 def _needs_conversion(record: LogRecord) -> bool:
     return bool(form_of(record.value, record.headers))
-
-
-def _is_ordinary(record: LogRecord) -> bool:
-    """Tell whether a record of our log can be applied without asking Kafka first."""
-    is_too_large = record.size_bytes > topics.SHIPPED_BYTES_MAX
-    return not (is_too_large or form_of(record.value, record.headers))
 
 
 def _is_misplaced(rejected: Rejected) -> bool:

@@ -2,8 +2,8 @@
 
 A change is *misplaced* if its producer chose another partition of `dwcp.state` than its entity's.
 It takes effect only as its *rerouted* copy, which lands later. So the copy is marked late, like a
-replayed dead letter: it replaces only what is older than its timestamp. Where that gives no sound
-result, its review decides otherwise: `streams.state.rules.overtaking`.
+replayed dead letter: it replaces only what is older than its timestamp. Where that would undo a
+later write, its review refuses it: `streams.state.rules.overtaking`.
 """
 
 import json
@@ -25,6 +25,8 @@ from streams.topics import STATE
 
 RESENT_HEADER: Final = "dwcp-resent"
 """Names where a change stood before. No release replays a dead letter that has such a copy."""
+CONDITIONAL_HEADER: Final = "dwcp-conditional"
+"""Marks a write whose condition has held. No copy may act as if it had come before that."""
 CLOCKS_MS: Final = 3_600_000  # how far the clock that dated a change may be ahead of our Kafka's
 
 
@@ -161,12 +163,12 @@ def resent_source(record_time_ms: int, letter_name: str, index: int) -> bytes:
     return json.dumps([record_time_ms, letter_name, index]).encode()
 
 
-def resent_offset(copy: LogRecord, partition: int) -> int | None:
-    """Return the offset of the record that a copy stands for, if that is in a given partition."""
+def resent_place(copy: LogRecord) -> tuple[int, int] | None:
+    """Return the partition and offset of the record of our log that a copy stands for."""
     try:
         _, letter_name, _ = json.loads(dict(copy.headers)[RESENT_HEADER])
         topic, number, offset, _ = letter_name.split("/")
-        return int(offset) if (topic, int(number)) == (STATE, partition) else None
+        return (int(number), int(offset)) if topic == STATE else None
     except (AttributeError, KeyError, TypeError, ValueError):
         return None
 

@@ -7,7 +7,7 @@ records are under way. So only the origin's owner decides about them (`review`, 
 appends its decision to its log as an amendment (`amending`). `screening` spares the rest a
 review. A review sees only the part of the entity that its change concerns (`scopes`, `narrowing`),
 as it will be after the amendments that are still under way (`overlay`). Readers see it so too.
-`overtaking` decides where the copy of a misplaced change acts.
+`overtaking` decides where the copy of a misplaced change acts, or refuses it.
 
 The HTTP route tries a change before it stores it: `trial`. Records from before their log's switch
 follow merge rules 1, and get no review: `streams.state.crdt.rules1`.

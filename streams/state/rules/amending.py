@@ -35,8 +35,9 @@ from streams.state.rules.corrections import UNUSED_PATH, Corrections
 from streams.state.rules.excerpts import Cipher, Excerpts
 from streams.state.rules.newer_writes import marked
 from streams.state.rules.overlay import Overlay, Seen
-from streams.state.rules.overtaking import Precedence, place_copy
+from streams.state.rules.overtaking import BY_STAMP, IN_LOG, Placement, place_copy
 from streams.state.rules.patch_review import PatchReview, Sight
+from streams.state.rules.recent_writes import RecentWrites
 from streams.state.rules.reinstating import Reinstatement
 from streams.state.rules.review import DocumentReview
 from streams.state.rules.scopes import WHOLE, Scope, View
@@ -65,6 +66,7 @@ class Amending:
         unwritten_bytes: About the size of what `take` would return.
         overlay: Has our amendments until they are applied. Reviews see all that it has.
         unseen: Keeps from a review what has arrived after its change was appended.
+        recent: Tells the review of a rerouted change which writes have overtaken it.
     """
 
     def __init__(self, region: str, state: PartitionState, cipher: Cipher | None = None) -> None:
@@ -73,13 +75,13 @@ class Amending:
         self.unwritten_bytes = 0
         self.overlay = Overlay(state)
         self.unseen = Unseen(region, state, self.overlay)
+        self.recent = RecentWrites()
         self.corrections = Corrections(region)
         self._region = region
         self._state = state
         self._cipher = cipher
         self._unwritten: list[Amendment] = []
         self._refusals: list[Refusal] = []
-        self._partial_documents: list[Version] = []
 
     @property
     def has_unapplied(self) -> bool:
@@ -114,15 +116,17 @@ class Amending:
             and LIFETIME in before.fields
             and self._has_expired(self.view(entity), change, version)
         )
-        is_sufficient = not has_expired and is_self_sufficient(before, change, version)
+        placement = self._place_copy(view, change, version) if is_rerouted(change) else None
+        is_doubtful = has_expired or (placement is not None and placement.refusal is not None)
+        is_sufficient = not is_doubtful and is_self_sufficient(before, change, version)
         if is_sufficient or _is_hidden_event(before, change, version):
             return apply()
-        precedence = self._place(before, view, change, version, offset)
+        placement = placement or self._place(before, change, version, offset)
         review: DocumentReview | PatchReview
         if change["operation"] == "patch":
-            review = self._begin_patch(before, view, change, version, precedence)
+            review = self._begin_patch(before, view, change, version, placement)
         else:
-            review = DocumentReview(before, change, version, precedence, has_expired=has_expired)
+            review = DocumentReview(before, change, version, placement, has_expired=has_expired)
         if review.refusal is None:
             added = apply()
         else:
@@ -197,11 +201,6 @@ class Amending:
         refusals, self._refusals = self._refusals, []
         return refusals
 
-    def take_partial_documents(self) -> list[Version]:
-        """Return the overdue puts and deletes that may have acted in part, since the last call."""
-        versions, self._partial_documents = self._partial_documents, []
-        return versions
-
     def expect_stored(self, event: bytes, offset: int) -> None:
         """Take into account an amendment that an earlier owner has written."""
         with contextlib.suppress(EventError):  # it becomes a dead letter
@@ -212,21 +211,16 @@ class Amending:
         self.overlay.forget_applied()
 
     def _place(
-        self, before: Entity, view: View, change: StateChange, version: Version, offset: int
-    ) -> Precedence:
+        self, before: Entity, change: StateChange, version: Version, offset: int
+    ) -> Placement:
         if self.unseen.may_have_missed(offset, before.newest):
-            return Precedence.BY_STAMP
-        if not is_rerouted(change):
-            is_late = self._is_late(before, change, version)
-            return Precedence.BY_STAMP if is_late else Precedence.IN_LOG
-        if before.newest is None or before.newest < version:
-            return Precedence.BY_STAMP
-        excerpts = Excerpts(before.entity_id, self._cipher)
-        precedence = place_copy(view, change, version, excerpts, self._append_ms(version))
-        if precedence is Precedence.OVERDUE and change["operation"] != "patch":  # it has no undo
-            self._partial_documents.append(version)
-            return Precedence.BY_STAMP
-        return precedence
+            return BY_STAMP
+        return BY_STAMP if self._is_late(before, change, version) else IN_LOG
+
+    def _place_copy(self, view: View, change: StateChange, version: Version) -> Placement:
+        later = self.recent.later_than(version, stamp_wall_ms(version.stamp))
+        excerpts = Excerpts(change["entity_id"], self._cipher)
+        return place_copy(view, change, version, later, excerpts)
 
     def _begin_patch(
         self,
@@ -234,12 +228,12 @@ class Amending:
         view: View,
         change: StateChange,
         version: Version,
-        precedence: Precedence,
+        placement: Placement,
     ) -> PatchReview:
         if before.hidden_until >= 0 and version.stamp > before.hidden_until:
             self._queue_all(before.entity_id, clearing_leftovers(view(WHOLE)))
         sight = self._sight(before, change)
-        return PatchReview(view, change, version, self._cipher, precedence=precedence, sight=sight)
+        return PatchReview(view, change, version, self._cipher, placement=placement, sight=sight)
 
     def _sight(self, entity: Entity, change: StateChange) -> Sight:
         seen = {position["region"]: position["offset"] for position in change.get("seen") or ()}
@@ -255,6 +249,7 @@ class Amending:
         self._refusals.append(refusal)
         entity_id = refusal.change["entity_id"]
         version = refusal.version
+        self.recent.forget_refused(entity_id, version)
         if entity_type := self.corrections.replaced_type(entity_id, version):
             draft = draft or Draft(version.stamp, [step("void", UNUSED_PATH)])  # carries the type
         if draft:
@@ -349,7 +344,8 @@ def _amendment(
     review: DocumentReview | PatchReview, change: StateChange, view: View
 ) -> Draft | None:
     draft = review.amendment(view(review.scope))
-    if draft and not review.is_late and is_rerouted(change):
+    is_restamped = not review.is_late or review.refusal is not None
+    if draft and is_restamped and is_rerouted(change):
         return marked(draft)
     return draft
 

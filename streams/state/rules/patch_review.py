@@ -30,7 +30,7 @@ from streams.state.crdt.rules2 import REPLACING, in_order, needs_keys
 from streams.state.crdt.rules2_types import Base, Contributions, Members, Siblings, Sum, Value
 from streams.state.rules.corrections import UNUSED_PATH
 from streams.state.rules.excerpts import Cipher, Excerpts, extent
-from streams.state.rules.overtaking import WAIT_MS_MAX, Precedence
+from streams.state.rules.overtaking import Placement
 from streams.state.rules.plain_json import Editor
 from streams.state.rules.review import Review
 from streams.state.rules.scopes import WHOLE, Scope, View, part_of
@@ -65,13 +65,13 @@ class PatchReview(Review):
         version: Version,
         cipher: Cipher | None,
         *,
-        precedence: Precedence,
+        placement: Placement,
         sight: Sight,
     ) -> None:
         self._deltas = in_order(change["deltas"])
         scope = Scope.of(self._deltas)
         entity = view(scope if self._deltas else WHOLE)
-        super().__init__(entity, change, version, precedence)
+        super().__init__(entity, change, version, placement)
         self.scope = scope
         self._sight = sight
         self._paths = list(dict.fromkeys(delta["path"] for delta in self._deltas))
@@ -86,9 +86,9 @@ class PatchReview(Review):
         try:
             self._check_entity(entity)
             self._edit(view)
-            self._check_wait()
         except ConflictError as error:
-            self.refusal = error
+            self.refusal = self.refusal or error
+        if self.refusal is not None:
             if is_rerouted(change):  # its undo writes back what stands there now, also if newer
                 self.is_late = False
             self._remember(view)
@@ -132,15 +132,6 @@ class PatchReview(Review):
         if not self._deltas and not entity.exists:
             raise ConflictError(
                 f"entity = {entity.entity_id!r:.200}: there is none to renew; put it"
-            )
-
-    def _check_wait(self) -> None:
-        if self._precedence is Precedence.OVERDUE:
-            raise ConflictError(
-                f"entity = {self._change['entity_id']!r:.200}: the patch was produced to another "
-                f"partition, and waited over {WAIT_MS_MAX // 1_000} s to be rerouted. Meanwhile a "
-                "counter, set or array that it changes was written; write it as a new change, and "
-                "use one partitioner for all writers"
             )
 
     def _edit(self, view: View) -> None:
@@ -205,11 +196,8 @@ class PatchReview(Review):
         is_copy = self._change["change_id"].endswith(LATE_BLIND)
         for slot_key, slot in field.slots_of([member]).items() if field else ():
             region = slot_key[1]
-            if self._precedence is Precedence.OVERTAKEN:
-                is_spared = self._is_own(field, slot_key)
-            else:
-                is_newer = field.stamp_of(slot_key) > self._version.stamp
-                is_spared = region == self._version.region or (is_copy and is_newer)
+            is_newer = field.stamp_of(slot_key) > self._version.stamp
+            is_spared = region == self._version.region or (is_copy and is_newer)
             if not is_spared:
                 yield reset(key, field, region, slot[1:3], member)
 

@@ -23,7 +23,7 @@ from streams.state.rules.excerpts import Excerpts
 from streams.state.rules.overlay import Seen
 from streams.state.rules.patch_review import write_step
 from streams.state.rules.scopes import Scope, View
-from streams.state.rules.steps import Draft
+from streams.state.rules.steps import Draft, rewriting
 
 
 class Reinstatement:
@@ -44,6 +44,8 @@ class Reinstatement:
         """Return what has to follow the steps that undo the change."""
         written = {one["path"] for one in undone if one["operation"] in ("set", "remove")}
         paths = written | {one["path"] for one in undone if one["operation"] == "void"}
+        if any(one["operation"] in ("put", "delete") for one in undone):
+            paths.add("")
         entity = view(Scope(paths))
         values = {
             path: field
@@ -55,6 +57,10 @@ class Reinstatement:
             for path, field in values.items()
             if is_within_any(path, paths) and self._is_erased(field.version)
         }
+        # The lowest stamp that wins, so that the other region's next write wins in turn.
+        stamp = self._undo.stamp + (self._region < self._undo.region)
+        if "" in paths and entity.version is not None and self._is_erased(entity.version):
+            return Draft(stamp, rewriting(entity, stamp))
         steps = [
             step("remove" if field.is_removed else "set", path, field.value)
             for path, field in sorted(values.items())
@@ -63,8 +69,6 @@ class Reinstatement:
         for path in sorted(written - values.keys()):
             if written.isdisjoint(parents_of(path)) and self._is_inherited(entity, values, path):
                 steps = _copying(view, path, excerpts) + steps
-        # The lowest stamp that wins, so that the other region's next write wins in turn.
-        stamp = self._undo.stamp + (self._region < self._undo.region)
         return Draft(stamp, steps) if steps else None
 
     def _is_inherited(self, entity: Entity, values: dict[str, Value], path: str) -> bool:

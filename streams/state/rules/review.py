@@ -23,11 +23,19 @@ from streams.state.crdt.fields import LIFETIME
 from streams.state.crdt.paths import is_within
 from streams.state.crdt.reading import ByType, build_on, contributions, lay_fields, shown_type
 from streams.state.crdt.rules2 import is_mentioned
-from streams.state.crdt.rules2_types import Contributions, Excluded, Members, Siblings, Value
+from streams.state.crdt.rules2_types import Contributions, Excluded, Members, Siblings, Sum, Value
 from streams.state.rules.newer_writes import is_wholly_older
-from streams.state.rules.overtaking import Precedence
+from streams.state.rules.overtaking import Placement, Precedence
 from streams.state.rules.scopes import WHOLE
-from streams.state.rules.steps import Draft, clearing, keep, reset, resets
+from streams.state.rules.steps import (
+    Draft,
+    clearing,
+    keep,
+    reset,
+    reset_earlier_adds,
+    resets,
+    rewriting,
+)
 
 
 class Review:
@@ -40,14 +48,14 @@ class Review:
     """
 
     def __init__(
-        self, entity: Entity, change: StateChange, version: Version, precedence: Precedence
+        self, entity: Entity, change: StateChange, version: Version, placement: Placement
     ) -> None:
-        self.refusal: ConflictError | None = None
+        self.refusal: ConflictError | None = placement.refusal
         self.scope = WHOLE
         self._change = change
         self._version = version
-        self._precedence = precedence
-        self.is_late = precedence is Precedence.BY_STAMP
+        self._later_adds = placement.later_adds
+        self.is_late = placement.precedence is Precedence.BY_STAMP
         self._lifetime_slots: Collection[SlotKey] = ()  # of the value that counts
         if lifetime := entity.lifetime:
             self._lifetime_slots = lifetime.slots_of([lifetime.member_of(lifetime.read())])
@@ -58,14 +66,26 @@ class Review:
         for key in sorted(keys):
             field = entity.fields[key]
             if isinstance(field, Contributions):
-
-                def is_replaced(slot_key: SlotKey, field: Contributions = field) -> bool:
-                    if self._is_own(field, slot_key):
-                        return own_too
-                    return not self.is_late or field.stamp_of(slot_key) <= self._version.stamp
-
-                steps += resets(key, field, is_replaced)
+                steps += self._field_resets(key, field, own_too=own_too)
         return steps
+
+    def _field_resets(self, key: FieldKey, field: Contributions, *, own_too: bool) -> list[Step]:
+        steps: list[Step] = []
+        overtaking: set[str] = set()  # the regions whose adds are partly later
+        if isinstance(field, Sum):
+            for _, region in sorted(field.live()):
+                if amounts := self._later_adds.get((key[0], region)):
+                    overtaking.add(region)
+                    steps += reset_earlier_adds(key, field, region, amounts)
+
+        def is_replaced(slot_key: SlotKey) -> bool:
+            if slot_key[1] in overtaking:
+                return False
+            if self._is_own(field, slot_key):
+                return own_too
+            return not self.is_late or field.stamp_of(slot_key) <= self._version.stamp
+
+        return [*steps, *resets(key, field, is_replaced)]
 
     def _replaced_lifetimes(self, entity: Entity) -> list[Step]:
         """Return the resets of earlier lifetimes, if the change gives another."""
@@ -105,15 +125,16 @@ class DocumentReview(Review):
         entity: Entity,
         change: StateChange,
         version: Version,
-        precedence: Precedence,
+        placement: Placement,
         *,
         has_expired: bool,
     ) -> None:
-        super().__init__(entity, change, version, precedence)
+        super().__init__(entity, change, version, placement)
         self._kept: set[str] = set()
         self._kept_of_rules_1: set[str] = set()
         self._bases: list[Step] = []
         self._keeps_lifetime = False
+        self._undoing = [] if self.refusal is None else rewriting(entity, version.stamp + 1)
         document = change["document"]
         if document is None or has_expired:
             return
@@ -125,6 +146,9 @@ class DocumentReview(Review):
         """Return what has to follow the change, given the entity after it."""
         fields, document = entity.fields, self._change["document"]
         has_won = entity.version == self._version
+        if self.refusal is not None:  # a copy, which by itself has touched no counter or set
+            steps = (self._undoing if has_won else []) + self._undone_lifetime(entity)
+            return Draft(self._version.stamp + 1, steps) if steps else None
         if self.is_late and not has_won:  # a newer document hides it, and so its lifetime too
             steps = self._undone_lifetime(entity)
             if is_rerouted(self._change):

@@ -5,10 +5,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from schemas.amendments import Step, step
-from schemas.changes import dump_text
+from schemas.changes import dump_text, set_field
 from streams.state.crdt.entity import Entity
-from streams.state.crdt.field_types import CausalField, Field, FieldKey, SlotKey
-from streams.state.crdt.reading import TYPE_MARKS, contributions, has_mark
+from streams.state.crdt.field_types import CausalField, Field, FieldKey, Register, SlotKey
+from streams.state.crdt.paths import is_within, is_within_any
+from streams.state.crdt.reading import TYPE_MARKS, contributions, has_mark, layers
 from streams.state.crdt.rules1 import Counter
 from streams.state.crdt.rules2_types import (
     Base,
@@ -90,6 +91,26 @@ def reset_earlier_adds(
         earlier = Run(run.name, run.add_count - len(last_amounts), text)
         whole = reset(key, field, region, field.slots["", region][1:3])
         yield {**whole, "value": json.dumps(earlier)}
+
+
+def rewriting(entity: Entity, stamp: int) -> list[Step]:
+    """Return the steps that write an entity's document again, and its values up to a stamp.
+
+    Nothing is decrypted. Counters and sets of merge rules 2 need no step, since they lie on top.
+    """
+    is_deleted = entity.version is not None and not entity.exists
+    document = step("delete", "") if is_deleted else step("put", "", entity.document or "{}")
+    values: dict[str, Step] = {}
+    for path, field, value in layers(entity.shown()):
+        if field.version.stamp > stamp:
+            break
+        if field.merge_rules == 1:  # those do not remove what they cover
+            values = {inner: one for inner, one in values.items() if not is_within(inner, path)}
+        if isinstance(field, Register):
+            values[path] = step("remove" if field.is_removed else "set", path, field.value)
+        elif is_within_any(path, values):  # a counter or set of rules 1, which those would cover
+            values[path] = step("set", path, set_field(path, value)["value"])
+    return [document, *(values[path] for path in sorted(values))]
 
 
 def clearing(entity: Entity, keys: Iterable[FieldKey]) -> list[Step]:

@@ -24,6 +24,7 @@ from schemas.errors import (
 from schemas.ids import Dot
 from schemas.tokens import join_many
 from streams.state.partitions.manager import PartitionManager
+from streams.state.writes.detour_wait import DetourWait
 from streams.state.writes.path import WritePath
 from streams.state.writes.requests import Failed, Outcomes, WriteRequest, WriteResult
 from transport.aio.gathering import gather
@@ -64,9 +65,10 @@ class RegionWriter:
         producer: StateProducer,
         owners: Owners,
         remote: RemotePath,
+        detours: DetourWait,
     ) -> None:
         self._store = partitions.view.store
-        self._path = WritePath(partitions, producer)
+        self._path = WritePath(partitions, producer, detours)
         self._owners = owners
         self._remote = remote
 

@@ -10,6 +10,7 @@ from schemas.errors import RecordTooLargeError
 from schemas.event_times import EVENT_TIME
 from schemas.written_changes import Written
 from streams.state.partitions.context import PartitionContext
+from streams.state.records.rerouting import CONDITIONAL_HEADER
 from streams.state.writes.appending import Drafted, Drafts, Part
 from streams.state.writes.deciding import Decision
 from streams.state.writes.item import Wait, Write
@@ -75,13 +76,14 @@ class Drafter:
                 parts[number] = Part(write, decision, drafts, number, partition, [index], [])
         for partition, plans in decision.fenced.items():
             for plan in plans:
-                parts[partition.number].records.append(self._record(plan, drafts, write.trace))
+                parts[partition.number].records.append(self._record(plan, drafts, write))
         return [*parts.values()]
 
-    def _record(self, plan: RecordPlan, drafts: Drafts, trace: str) -> NewRecord:
+    def _record(self, plan: RecordPlan, drafts: Drafts, write: Write) -> NewRecord:
         changes = [drafts[index].change for index in plan.indexes]
-        record = self._producer.fenced_record(changes, trace)
-        return NewRecord(record.key, record.value, (*record.headers, *plan.headers))
+        record = self._producer.fenced_record(changes, write.trace)
+        marks = [(CONDITIONAL_HEADER, b"")] if write.request.guards.is_conditional else []
+        return NewRecord(record.key, record.value, (*marks, *record.headers, *plan.headers))
 
     def _needs_no_order(self, change: Change) -> bool:
         """An event is meant to lose to a later one, and an amendment overrides any stamp."""

@@ -1,6 +1,7 @@
 """The steps of a write at the node that owns its entities.
 
-1. Wait for what its writer may have seen: in other regions (`tokens`), and in ours (`own_log`).
+1. Wait for what its writer may have seen: in other regions (`tokens`), and in ours (`own_log`,
+   `detour_wait`).
 2. Take a turn, so that no write under way can change the verdict (`claims`, `turns`).
 3. Decide all its changes (`deciding`), and encode them (`drafting`). A refusal appends nothing.
 4. Append them, which ends the turn, and confirm them (`appending`).
@@ -19,6 +20,7 @@ from streams.state.partitions.partition import OwnedPartition
 from streams.state.writes.appending import Appender, Part
 from streams.state.writes.claims import Mode, claims_of
 from streams.state.writes.deciding import Decider, Decision, owned_of
+from streams.state.writes.detour_wait import DetourWait
 from streams.state.writes.drafting import Drafter
 from streams.state.writes.growth import Growth
 from streams.state.writes.item import Steps, Wait, Write
@@ -32,7 +34,10 @@ from streams.state.writes.turns import Turns
 class WritePath:
     """A node has only one, because decisions rely on its turns."""
 
-    def __init__(self, partitions: PartitionManager, producer: StateProducer) -> None:
+    def __init__(
+        self, partitions: PartitionManager, producer: StateProducer, detours: DetourWait
+    ) -> None:
+        self._detours = detours
         self._partitions = partitions
         self._tokens = TokenWaits(partitions.view)
         self._log = OwnLog(partitions.context)
@@ -52,9 +57,14 @@ class WritePath:
         """
         write = Write(request, is_dry_run=is_dry_run)
         write.result.unreviewed.update(await self._tokens.wait(request.changes))
+        if has_detours := self._detours.is_needed:
+            await self._detours.before_write(is_conditional=request.guards.is_conditional)
         rounds = self._fenced_rounds if request.guards.needs_owner else self._plain_rounds
         rounds.add(write, self._prepare(write))
-        return await write.answer
+        result = await write.answer
+        if has_detours:
+            await self._detours.after_write()
+        return result
 
     def _prepare(self, write: Write) -> Steps[list[Part]]:
         changes, guards = write.request

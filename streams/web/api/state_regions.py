@@ -7,7 +7,7 @@ from typing_extensions import TypedDict
 
 from streams.web.api.common import MayBeOff
 from streams.web.api.fields import Query, Seconds
-from streams.web.api.operation import Answer, Answerer, Operation, Shown, refusal
+from streams.web.api.operation import Answer, Answerer, Operation, Shown, Urgency, refusal
 
 SYNC_S_MAX: Final = 50  # clients give up a silent connection after a minute
 
@@ -91,4 +91,10 @@ OWNERSHIP: Final = Operation(
     "GET",
     "/ownership",
     "The group's last generation that this node knows, and its owners; nodes ask each other",
+)
+SETTLE_DETOURS: Final = Operation(
+    "GET",
+    "/detours",
+    "Wait until this node's partitions have rerouted their misplaced changes; nodes ask each other",
+    urgency=Urgency.WAITING,  # the writes that ask may hold all places
 )

@@ -15,6 +15,7 @@ from streams.state.queries.filters import Filter
 from streams.state.queries.search import Search
 from streams.state.reads.freshness import Demands
 from streams.web.api import state as api
+from streams.web.api.state_regions import SETTLE_DETOURS
 from streams.web.api.state_writes import WRITE_ENTITIES
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
@@ -58,6 +59,7 @@ class StateRoutes:
         bind(app, api.READ_ENTITY, self._reader.get)
         bind(app, api.LIST_ENTITIES, lambda call: Listing(call, self._reader, self.search).answer())
         bind(app, WRITE_ENTITIES, self.writer.post)
+        bind(app, SETTLE_DETOURS, self.writer.settle_detours)
         bind(app, api.WATCH_ENTITIES, self._watch)
         app.on_shutdown.append(self.forwarder.holding.stop)
         if self.resumable is not None:

@@ -34,6 +34,7 @@ GET /watch?from=start:
   read_s: 0.5
   is_brief: true
 GET /ownership:
+GET /detours:
 GET /federation/metrics:
 GET /federation/sync/vm-1: {parameters: {regions: west, wait_s: 1}}
 GET /keys/remains?subject=patients/1: {parameters: {search_s: 5}, options: {Dwcp-End-Marker: "true"}}
