@@ -199,6 +199,19 @@ async def test_writes_ask_for_detours_only_while_the_region_has_misplaced_change
         assert await questions_of_puts() == (0, 0)
 
 
+async def test_no_write_waits_for_a_node_that_does_not_know_the_question(monkeypatch):
+    ask = Forwarder.ask
+
+    def ask_older(forwarder, url, **options):
+        return ask(forwarder, url.replace("/detours", "/unknown"), **options)
+
+    monkeypatch.setattr(Forwarder, "ask", ask_older)
+    async with started("east", node_count=2) as world:
+        await misplace_one(world["east"])
+
+        assert await post(world["east"].node, "e", RESET, **{"If-None-Match": "*"}) == 200
+
+
 PARTITIONERS = {
     "crc32": lambda entity, _step, _dice: zlib.crc32(entity.encode()) % COUNT,
     "round_robin": lambda _entity, step, _dice: step % COUNT,

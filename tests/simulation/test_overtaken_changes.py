@@ -1,5 +1,6 @@
 """A misplaced change that another overtakes ends before that one, or is a dead letter."""
 
+import asyncio
 import copy
 from random import Random
 
@@ -23,6 +24,8 @@ from streams.state.records.rerouting import (
     lacks_seen,
     rerouted,
 )
+from streams.state.rules import amending
+from streams.state.rules.overtaking import place_copy
 from tests.harness.conversions import faust_json
 from tests.harness.memory_region import wall_ms
 from tests.harness.oracles.acknowledged_order import Acknowledged, possible_documents
@@ -181,6 +184,23 @@ async def test_a_backlog_beyond_memory_keeps_a_lone_producer_right_and_undoes_no
 
         assert region.shown("e") == {"n": 1_050, "a": 49}
         assert await region.reasons() == ["Conflict"]
+
+
+async def test_the_reviews_of_many_copies_let_other_work_go_on(monkeypatch):
+    events = []
+
+    def note_review(*arguments):
+        events.append("review")
+        asyncio.get_running_loop().call_soon(events.append, "other work")
+        return place_copy(*arguments)
+
+    monkeypatch.setattr(amending, "place_copy", note_review)
+    async with ReroutingRegion() as region:
+        for number in range(2 * witness.STEP_COPIES):
+            await produce(region, AWAY, {"document": {"v": number}})
+        await region.settle()
+
+    assert events.index("other work") <= witness.STEP_COPIES
 
 
 async def test_a_partition_stops_watching_a_minute_after_its_last_copy():

@@ -37,6 +37,7 @@ PART_MS: Final = 10_000  # for so long, a part of a backlog also has to do for e
 EARLIER_MS: Final = 250  # the next copies, from other partitions, may be a little older
 READ_BYTES_MAX: Final = 8 << 20  # of each topic
 KEPT_BYTES_MAX: Final = 3 * READ_BYTES_MAX
+STEP_COPIES: Final = 50  # in one turn of the event loop; in a backlog each meets many later writes
 _WRITE_BYTES: Final = 600  # in memory, beside its record
 
 
@@ -67,14 +68,18 @@ class Witness:
         self._covered_ms = (math.inf, math.inf)  # copies of these times need no reading
         self._expiry_ms = 0  # by the append times of our log
         self._size_bytes = 0
+        self._step_count = 0
         self._reader = WriteReader(self._region, state)
 
     def is_prepared(self, record: LogRecord) -> bool:
         """Tell whether a record of our log can be reviewed without `prepare`."""
-        return self._lacking_ms(record) is None
+        return self._step_count < STEP_COPIES and self._lacking_ms(record) is None
 
     async def prepare(self, record: LogRecord) -> None:
         """Read what the next record of our log needs, if it is a copy; raises `LogError`."""
+        if self._step_count >= STEP_COPIES:
+            self._step_count = 0
+            await asyncio.sleep(0)
         if self.is_prepared(record):
             return
         async with self._reading:  # a replay and the consumer may apply at the same time
@@ -94,6 +99,7 @@ class Witness:
             return
         for write in self._reader.writes_of(record, position):
             self._recent.current = write
+            self._step_count += write.source[1] is not None
             if not self._is_partial:
                 self._keep(write)
         if not self._is_partial:

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from schemas.ids import Version
 from streams.state.rules.edits import Edit, Edits
 
-LATER_MAX: Final = 1_000  # of one entity and source, that one review looks at
+LATER_MAX: Final = 200  # of one entity and source; each makes a copy's review dearer
 _WRITTEN_MS: Final = attrgetter("written_ms")
 
 Source = tuple[str, int | None]
