@@ -170,7 +170,7 @@ class Regions(Mapping[str, Region]):
         from dwcp.testing.containers import CONTAINERS, ContainerBroker
 
         self._cluster = DemoCluster(self._settings)
-        shared = self._settings.node_config["state"].get("schema_registry", {})
+        shared = self._settings.node_config.get("state", {}).get("schema_registry", {})
         for name, region in self._cluster.regions.items():
             if self.backend == CONTAINERS:
                 region.broker = ContainerBroker()  # type: ignore[assignment] # as far as we use it
