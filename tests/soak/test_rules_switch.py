@@ -56,7 +56,7 @@ async def etags(region, entities):
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0, 1, 6, 7])  # each has another order of the nodes
 async def test_random_writes_count_once_through_upgrades_kills_and_rollbacks(tmp_path, seed):
     old, cluster = cached_release(NINTH), Regions(tmp_path, node_count=2)
     east, west = regions = [*cluster.regions.values()]
