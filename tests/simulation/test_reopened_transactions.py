@@ -203,4 +203,5 @@ async def test_an_open_transaction_does_not_hide_a_divergence_from_a_fallback():
     await add(pair["a"])
     await pair.sleep(30)
 
-    assert "b has a record of a at offset 4 that a does not" in fallback_error(pair["b"])
+    expected = f"b has a record of a at offset {lost_offset} that a does not"
+    assert expected in fallback_error(pair["b"])

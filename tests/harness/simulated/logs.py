@@ -138,14 +138,21 @@ class ShippedLog(MemoryLog):
             async for ranges in tail:
                 yield [self._mistaken(topic, part) for part in ranges]
 
+    def without_skipped(self, part: RecordRange) -> RecordRange:
+        """Leave out the beginning of a range that has its verdicts.
+
+        The queue that waits for those joins what it reads, and would so hide an earlier hole.
+        """
+        partition, start, end, records = part
+        if not self.skip_count or end - start < 2:
+            return part
+        start, self.skip_count = min(start + self.skip_count, end - 1), 0
+        self.on_skipped()
+        return RecordRange(partition, start, end, [r for r in records if r.offset >= start])
+
     def _mistaken(self, topic: str, part: RecordRange) -> RecordRange:
         partition, start, end, _ = part
-        if 0 < self.skip_count < self._cluster.offsets(topic)[partition][1] - start:
-            start += self.skip_count
-            end = max(end, start + 1)
-            self.skip_count = 0
-            self.on_skipped()
-        elif self.back_count:
+        if self.back_count:
             start = max(self._cluster.offsets(topic)[partition][0], start - self.back_count)
             self.back_count = 0
         else:

@@ -12,6 +12,7 @@ from schemas.errors import LogError
 from schemas.registry import decode_event
 from streams import topics
 from streams.move.channel import ImageReceiver, ImageSender
+from streams.state.gossip.reviewed_tail import ReviewedTail
 from streams.state.gossip.sending.sender import StateSender
 from streams.state.snapshots.format import MANIFEST_KEY
 from tests.harness.simulated.bulk import BulkLoad
@@ -212,7 +213,14 @@ def strained_links(profile):
     def state_sender(exchange, _log, port):
         return StateSender(exchange, OWNER.get().shipped_logs[port.peer], port)
 
+    async def follow_with_holes(tail, follow=ReviewedTail.follow):
+        async with contextlib.aclosing(follow(tail)) as groups:
+            async for ranges in groups:
+                is_shipped = isinstance(tail._log, ShippedLog)
+                yield [*map(tail._log.without_skipped, ranges)] if is_shipped else ranges
+
     with (
+        patch.object(ReviewedTail, "follow", follow_with_holes),
         patch.multiple(
             "dwcp.node.link_ends",
             session_settings=lambda *_: profile.settings,
