@@ -180,7 +180,11 @@ def test_a_released_member_or_leader_keeps_the_group_from_using_shares():
     old = assignment.Member.decode(GOLDEN["member"].encode(), "")
     new = assignment.Member("west-2", "", frozenset(), assignment.CAPABILITIES)
 
-    assert assignment.assign({"a": old, "b": new}, 4)["b"][:3] == ({2, 3}, None, set())
+    assert assignment.assign({"a": old, "b": new}, 4)["b"][:3] == (
+        {2, 3},
+        None,
+        {assignment.MERGE_RULES_2},
+    )
     assert assignment.decode_assignment(GOLDEN["owners"].encode(), [0])[:4] == (
         {0},
         None,
