@@ -109,7 +109,7 @@ async def scenario(east: Region, west: Region, folder: Path) -> None:
 
     await append_prices(east, 2, 2, "rice 4")
     await call(f"{east.url}/state", {"entity": "product-old", "document": None})
-    async with AIOKafkaProducer(bootstrap_servers=west.bootstrap) as out:
+    async with AIOKafkaProducer(bootstrap_servers=west.bootstrap, enable_idempotence=True) as out:
         for partition in range(2):  # a large order ends each partition
             for product in PRODUCTS:
                 value = json.dumps({"product": product, "quantity": 10**6}).encode()

@@ -12,7 +12,8 @@ import sys
 from confluent_kafka import Producer
 
 bootstrap, entity, power = sys.argv[1:]
-producer = Producer({"bootstrap.servers": bootstrap, "partitioner": "murmur2_random"})
+settings = {"partitioner": "murmur2_random", "enable.idempotence": True}
+producer = Producer({"bootstrap.servers": bootstrap, **settings})
 change = {"entity": entity, "type": "vm", "document": {"power": power}}
 producer.produce("dwcp.state", json.dumps(change).encode(), entity.encode())
 assert producer.flush(30) == 0, "Kafka did not take it"

@@ -41,6 +41,7 @@ value = io.BytesIO()
 value.write(b"\xc3\x01" + Fingerprint(ToParsingCanonicalForm(version_2), "CRC-64-AVRO"))
 avro.io.DatumWriter(exact).write(change, avro.io.BinaryEncoder(value))
 
-producer = Producer({"bootstrap.servers": bootstrap, "partitioner": "murmur2_random"})
+settings = {"partitioner": "murmur2_random", "enable.idempotence": True}
+producer = Producer({"bootstrap.servers": bootstrap, **settings})
 producer.produce("dwcp.state", value.getvalue(), entity.encode())
 assert producer.flush(30) == 0, "Kafka did not take it"

@@ -165,6 +165,7 @@ async def test_no_snapshot_covers_a_record_before_its_dead_letter_is_written(
 ) -> None:
     site.manager.assign({0})
     await until_holds(site, 0)
+    await site.manager.get(0).snapshot()  # a bucket that is left to write would ask once more
     append, has_leader = site.log.append, asyncio.Event()
 
     async def hold_letters(topic, partition, records):

@@ -76,7 +76,8 @@ class StateModule(Module):
         self._handover = Handover(manager)
         self._clear_text = ClearTextMonitor(self.view, config.encryption.key_spaces)
         is_framed = config.state.merged_framing == "confluent"
-        self._merged = MergedTopic(manager, node.fail, ids.own if ids and is_framed else None)
+        framing = ids.own if ids and is_framed else None
+        self._merged = MergedTopic(manager, node.fail, framing, node.client)
         self.transactions = TransactionMonitor(config.region, node.log, lambda: manager.detours)
         self.producer: StateProducer
         self.global_keys: GlobalKeys

@@ -11,7 +11,7 @@ from connectors.log import TopicSpec
 from connectors.retries import describe
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, LogError, TopicMismatchError
-from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.monitoring.problems import OWN_KAFKA, Problem, ProblemKind, Severity
 from streams.ownership.assignment import MERGED_TOPIC, Assignment
 from streams.security.kafka_access import group_of, merged_grant
 from streams.state.crdt.partition import PartitionState
@@ -47,15 +47,15 @@ class MergedTopic:
         self,
         manager: PartitionManager,
         fail: Callable[[BaseException], None],
-        framing: OwnSchemas | None = None,
-        client: Mapping[str, Any] | None = None,
+        framing: OwnSchemas | None,
+        client: Mapping[str, Any],
     ) -> None:
         self._manager = manager
         self._log = manager.context.log
         self._framing = framing
         self._encode = framing.frame_merged if framing else encode_value
         self._fail = fail
-        self._grant = merged_grant(client or {})
+        self._grant = merged_grant(client)
         self._publishers: Publishers | None = None
         self._is_agreed = False
         self._prepared: WeakKeyDictionary[PartitionState, Comparison] = WeakKeyDictionary()
@@ -106,7 +106,8 @@ class MergedTopic:
                 Severity.DEGRADED, f"{MERGED} is not written: {describe(refusal)}", remedy
             )
         else:
-            yield from (problem(Severity.DEGRADED, trouble) for trouble in status["troubles"])
+            for trouble in status["troubles"]:
+                yield problem(Severity.DEGRADED, trouble, needs=(OWN_KAFKA,))
 
     def to_json(self) -> PublishingStatus | None:
         """Return the status of this node's partitions; None if the topic is off."""
