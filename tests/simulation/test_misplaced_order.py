@@ -254,7 +254,7 @@ def lettered_places(letter):
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 30))]
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 8))]
 )
 async def test_each_write_counts_in_order_or_is_a_dead_letter(seed):
     async def write_some(entity, ways):

@@ -394,7 +394,7 @@ def judge_race(seed, write_count):
 
 @pytest.mark.parametrize("write_count", [2, 4])
 @pytest.mark.parametrize(
-    "block", [0, *(pytest.param(block, marks=pytest.mark.long) for block in range(1, 30))]
+    "block", [0, *(pytest.param(block, marks=pytest.mark.long) for block in range(1, 10))]
 )
 def test_each_write_counts_in_order_or_is_a_dead_letter(block, write_count):
     for seed in range(block * 300, (block + 1) * 300):

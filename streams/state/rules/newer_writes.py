@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from schemas.amendments import step
 from schemas.ids import Version
-from schemas.patching import plain_value
+from schemas.patching import has_index, plain_value
 from schemas.stamp_counts import count_of
 from streams.state.crdt.documents import parse_document
 from streams.state.crdt.field_types import Field, Register, SlotKey, member_text
@@ -154,6 +154,10 @@ class NewerWrites:
     def begins_with_patch(self) -> bool:
         """Tell whether the first later write may be a patch."""
         return bool(self._first_operations(self._later) - {"put", "delete"})
+
+    def indexed_paths(self) -> list[str]:
+        """Return the paths of the later writes that may have led into an array."""
+        return [path for path in self._later if has_index(path)]
 
     def outlasts_discard(self, path: str, member: str, seen_end: float) -> bool:
         """Tell whether a discard that affects our log up to an offset spares all later inserts."""

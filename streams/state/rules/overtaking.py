@@ -131,22 +131,14 @@ def _document_verdicts(
     newer: NewerWrites, change: StateChange, excerpts: Excerpts
 ) -> Iterator[bool]:
     """Tell for each meeting of a put or delete with a newer write whether it ends in order."""
-    items = newer.entity.shown()
     is_delete = change["document"] is None
     document = excerpts.decrypt(parse_document(change["document"]))
     yield not (is_delete and newer.begins_with_patch())  # which it would have had refused
-    if newer.document is not None:  # it hides the copy, but may have kept what the copy ends
+    if newer.document is not None:
         yield not newer.is_restamped(newer.document)
-        for path, by_type in contributions(items).items():
-            if newer.is_replaced(path):
-                continue
-            if not is_delete and not is_mentioned(document, path):
-                had_type = any(newer.has_older(path, field) for field in by_type.values())
-                yield had_type or Base.name not in by_type or newer.was_replaced_first(path)
-            elif not is_wholly_older(by_type, newer.stamp):
-                yield all(newer.is_wholly_newer(path, field) for field in by_type.values())
-                yield _leaves_nothing(value_at(document, path)) or newer.was_replaced_first(path)
+        yield from _hidden_verdicts(newer, document, is_delete=is_delete)
         return
+    items = newer.entity.shown()
     beneath = lay_fields(newer.read_document(), items, decrypt=excerpts.decrypt)
     for path, field in newer.fields_around(""):
         if is_delete:  # its tombstone hides the newer patches
@@ -155,6 +147,24 @@ def _document_verdicts(
             yield _outlasts(newer, path, field, value_at(document, path))
         elif not _leaves_nothing(beneath.get(path)) and not newer.is_replaced(path):
             yield newer.has_older(path, field)  # only then would the put have kept that value
+
+
+def _hidden_verdicts(
+    newer: NewerWrites, document: dict[str, Any], *, is_delete: bool
+) -> Iterator[bool]:
+    """Judge a put or delete that a newer put hides. That may have kept what the copy ends."""
+    for path in newer.indexed_paths():  # without an array, that put might have kept a counter
+        has_array = isinstance(value_at(document, extent(document, path)), list)
+        yield has_array or newer.is_replaced(path) or newer.was_replaced_first(path)
+    for path, by_type in contributions(newer.entity.shown()).items():
+        if newer.is_replaced(path):
+            continue
+        if not is_delete and not is_mentioned(document, path):
+            had_type = any(newer.has_older(path, field) for field in by_type.values())
+            yield had_type or Base.name not in by_type or newer.was_replaced_first(path)
+        elif not is_wholly_older(by_type, newer.stamp):
+            yield all(newer.is_wholly_newer(path, field) for field in by_type.values())
+            yield _leaves_nothing(value_at(document, path)) or newer.was_replaced_first(path)
 
 
 def _patch_verdicts(newer: NewerWrites, change: StateChange, excerpts: Excerpts) -> Iterator[bool]:
