@@ -88,7 +88,11 @@ async def test_the_acls_of_the_last_release_stop_only_the_topic(world):
 
     ((severity, cause, remedy),) = await problems(eu.node)
     assert (severity, cause) == ("degraded", f"{MERGED} is not written: {DENIAL}")
-    assert remedy.startswith("run kafka-acls.sh --bootstrap-server ")
+    assert remedy == (
+        f"run kafka-acls.sh --bootstrap-server {eu.bootstrap} --add --allow-principal "
+        "User:ANONYMOUS --operation Create --operation Read --operation Write "
+        "--operation DescribeConfigs --topic dwcp.merged"
+    )
     code, report = await erase(us.node, ANN, 30)
     assert (code, report["unsearched"]) == (0, [])
 
