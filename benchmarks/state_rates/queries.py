@@ -65,8 +65,7 @@ class Site:
                 status = await get_json(self.url, "/status")
                 await asyncio.sleep(0.2)
                 is_applied = status["changes_folded"].get(ORIGIN, 0) >= change_count
-                is_switched = not status.get("merge_rules", {}).get("unswitched")
-                if is_applied and is_switched and not status["merged_topic"]["behind_s"]:
+                if is_applied and not status["merged_topic"]["behind_s"]:
                     return
 
 

@@ -149,7 +149,6 @@ async def two_regions(
             await cluster.wait_for_routes()
             regions = Regions(cluster, partition_count)
             await regions.share_partitions()
-            await cluster.wait_for_rules()
             with regions.producer:
                 yield regions
         finally:

@@ -28,8 +28,8 @@ from connectors.cluster_identity import IDENTITY, ClusterIdentity
 from connectors.kafka.broker_connection import Connection
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.connections import CLOSE_S, FAILURES, shared_task
+from connectors.kafka.numbering import NUMBER_REFUSALS, Numbering
 from connectors.kafka.overrides import using
-from connectors.kafka.producer.numbering import NUMBER_REFUSALS, Numbering
 from connectors.kafka.protocol.error_codes import error_class, explain
 from connectors.retries import backoff_s
 

@@ -191,20 +191,6 @@ class DemoRegion:
         """Stop all nodes in an orderly way."""
         await asyncio.gather(*(node.stop() for node in self.nodes))
 
-    async def rules_obstacle(self, wanted: int) -> str:
-        """Say why not all partitions follow these merge rules yet; empty if they do."""
-        statuses = [await get_json(node.url, "/status", self.read_access()) for node in self.nodes]
-        switched = {
-            partition
-            for status in statuses
-            if status["merge_rules"]["in_force"] == wanted
-            for partition in status["ownership"]["holds"]
-        }
-        if switched and len(switched) == len(statuses[0]["ownership"]["owners"]):
-            return ""
-        causes = {status["modules"]["state"]["cause"] for status in statuses} - {""}
-        return "; ".join(sorted(causes)) or "partitions are switching"
-
     def kill_node(self) -> None:
         """Kill the first node with SIGKILL."""
         self.nodes[0].kill()
@@ -291,26 +277,6 @@ class DemoCluster:
         """Let a restarted region link again, unless a cut link makes waiting futile."""
         if not any(link.is_cut for links in self.links.values() for link in links):
             await self.wait_for_routes()
-
-    async def wait_for_rules(self, timeout_s: float = 60.0) -> None:
-        """Wait until nodes of an earlier release, which agree first, follow their `merge_rules`.
-
-        Raises:
-            NodeError: They are not in time; with who is waited for.
-        """
-        state = self._settings.node_config.get("state", {})
-        wanted = int(state.get("merge_rules", 1))
-        if wanted == 1 or not state.get("enabled", True):
-            return
-        deadline_s = asyncio.get_running_loop().time() + timeout_s
-        for region in self.regions.values():
-            while obstacle := await region.rules_obstacle(wanted):
-                if asyncio.get_running_loop().time() > deadline_s:
-                    raise NodeError(
-                        f"merge rules {wanted} are not in force in {region.name} after "
-                        f"{timeout_s:g} s: {obstacle}"
-                    )
-                await asyncio.sleep(0.1)
 
     async def join(self, name: str) -> DemoRegion:
         """Start one more region and tell the others of it, while they run."""

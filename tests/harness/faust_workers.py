@@ -24,8 +24,6 @@ from tests.harness.servers import call
 from tests.harness.stock import TIMEOUT_S, StockKafka
 from tests.harness.waiting import pause_s
 
-WITH_MERGED_TOPIC = {"state": {"merged_topic": True}}
-
 
 def http(url, body=None):
     """GET, or POST a body; return the answer's text."""

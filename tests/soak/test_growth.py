@@ -127,7 +127,6 @@ def operator(tmp_path):
         "encryption": {"keys": str(tmp_path / "keys.json"), "key_spaces": ["secrets"]},
     }
     with running_regions(tmp_path / "regions", ("eu", "us"), node_config=config) as cluster:
-        call(cluster.wait_for_rules())
         operator = Operator(cluster, config, tmp_path)
         operator.fill()
         yield operator
@@ -200,7 +199,6 @@ def test_a_region_moves_to_a_new_cluster(operator):
 
     new = call(cluster.join("eu-new"))
     operator.save_context("eu-new")
-    call(cluster.wait_for_rules())
     eventually(lambda: "patients/eu" in operator.run(check).stdout, "the forgotten rule to show")
     operator.config["residency"]["key_spaces"]["patients"].append("eu-new")
     for region in cluster.regions.values():

@@ -55,7 +55,6 @@ async def test_regions_move_from_their_dumps(tmp_path):
             (tmp_path / f"{name}.jsonl").write_text(await dump(region))
 
     with federation("new", SAMPLE) as new:
-        await new.wait_for_rules()
         assert "give the file of" in await restore("eu", config_of=old)
         assert "ciphertext" in await restore("us")
         assert [await restore(name) for name in ("eu", "us") * 3] == [6, 2, 2, 0, 0, 0]

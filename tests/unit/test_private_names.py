@@ -81,7 +81,7 @@ OURS = {
     " _connect_counting _send_untimed _report",
     "connectors/kafka/faust_transport.py": "_is_abort_marker _copy_outcome",
     "connectors/kafka/producer/batches.py": "_compressed _replace",
-    "connectors/kafka/producer/numbering.py": "_identity _sequences _numbered _new_identity",
+    "connectors/kafka/numbering.py": "_identity _sequences _numbered _new_identity",
     "connectors/kafka/producer/producers.py": "_give_up _end_waiting",
     "streams/ownership/io/rejoin.py": "",
     "streams/worker/faust_driver.py": "_has_room _create_member _as_record _is_round_small",

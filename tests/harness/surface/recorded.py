@@ -17,10 +17,12 @@ RETIRED = (
     *("choices", "dictionary_hits", "forgotten", "window_restarts", "zstd_levels", "zstd_units"),
     *("dictionaries", "evicted_by_peers", "documents", "is_holding"),
 )
-# What `merge_rules` of the status said about the regions' agreement; see docs/releases/0.9.0.md.
+# What `merge_rules` of the status said about the regions' agreement,
+# and the demo's wait for that; see docs/releases/0.9.0.md.
 AGREEMENT_KEYS = ("setting", "unswitched", "waiting_for", "troubles")
 _AGREEMENT = re.compile(
     rf"json (GET /overview: \.merge_rules|.*\.merge_rules\.({'|'.join(AGREEMENT_KEYS)}))\b"
+    r"|\w+ dwcp\.demo\.cluster\.DemoCluster\.wait_for_rules\b"
 )
 
 

@@ -161,7 +161,6 @@ class Federation:
     async def start(self, tasks):
         await self.balancer.start(self.link_ports)
         await self.cluster.start()
-        await self.cluster.wait_for_rules(WAIT_S)
         for region, nodes in ((self.east, self.east.nodes), (self.west, self.west_nodes)):
             self.writers[region] = Writer(region, COUNTERS)
             await self.writers[region].start(tasks, nodes)
@@ -223,7 +222,6 @@ class Federation:
         for kafka, topic, partition, end in expired:
             await to_thread(kafka.trim, topic, end, partition)
         south = await self.cluster.join("south", await to_thread(self._broker_pool.lend))
-        await self.cluster.wait_for_rules(WAIT_S)
         self.writers[south] = Writer(south, COUNTERS[1:])
         await self.writers[south].start(tasks, south.nodes)
         await self.until_well(self.east, self.west, south)

@@ -15,7 +15,6 @@ from tests.harness.asking import WAIT_S, eventually, increment, shown, until_doc
 from tests.harness.cli import dwcp
 from tests.harness.memory_region import in_background
 from tests.harness.regions import running_regions
-from tests.harness.servers import call
 from tests.harness.waiting import pause_s
 
 pytestmark = pytest.mark.long("test_service_calls.py and simulation/network/test_lifetimes.py")
@@ -29,7 +28,6 @@ def cluster(tmp_path_factory, broker_pool):
     with running_regions(
         tmp_path_factory.mktemp("expiry"), make_broker=broker_pool.lend, node_config=CONFIG
     ) as cluster:
-        call(cluster.wait_for_rules())
         yield cluster
 
 

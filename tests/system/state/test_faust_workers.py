@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.harness.cli import dwcp
-from tests.harness.faust_workers import WITH_MERGED_TOPIC, Shop, documents, http, lag
+from tests.harness.faust_workers import Shop, documents, http, lag
 from tests.harness.odd_entities import GROWN, ODD_DOCUMENTS, ODD_IDS
 from tests.harness.polling import eventually
 from tests.harness.regions import running_regions
@@ -16,9 +16,7 @@ pytestmark = pytest.mark.timeout(400)
 @pytest.fixture(scope="module")
 def region(tmp_path_factory, broker_pool):
     folder = tmp_path_factory.mktemp("regions")
-    with running_regions(
-        folder, ("east",), make_broker=broker_pool.lend, node_config=WITH_MERGED_TOPIC
-    ) as regions:
+    with running_regions(folder, ("east",), make_broker=broker_pool.lend) as regions:
         yield regions.regions["east"]
 
 

@@ -64,7 +64,6 @@ def fleet(tmp_path):
 
 @pytest.mark.long("test_service_calls.py and simulation/network/test_lifetimes.py")
 async def test_only_a_dead_host_loses_its_vms_through_a_cut_and_a_killed_node(fleet):
-    await fleet.cluster.wait_for_rules()
     for host, region in HOSTS.items():
         fleet.start(region, "host", host)
     for vm, host in PLACED.items():

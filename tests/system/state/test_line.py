@@ -47,7 +47,6 @@ def line(tmp_path_factory, broker_pool):
         gossip=True,
     ) as line:
         call(route_becomes(line.urls["a"], "cba"))
-        call(line.wait_for_rules())
         yield line
 
 

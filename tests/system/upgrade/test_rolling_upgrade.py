@@ -99,7 +99,6 @@ class Upgrade:
         async with contextlib.AsyncExitStack() as stack:
             with starting(release):
                 stack.enter_context(running(self.cluster))
-            await self.cluster.wait_for_rules()
             for load in self.loads:
                 await load.start(stack)
             for region in self._regions:
@@ -149,7 +148,6 @@ async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path, step_
         for release, numbers, killed in STEPS[:step_count]:
             await upgrade.step(release, numbers, killed)
 
-            await upgrade.cluster.wait_for_rules()
             if "east" in numbers:
                 # Only the snapshots of the node that has just stopped hold more than it loaded.
                 restored = (await get_json(east.url, "/status"))["restored"]
