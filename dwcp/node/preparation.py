@@ -10,7 +10,7 @@ import structlog
 
 from connectors.kafka.admin.access import Access
 from connectors.kafka.log import KafkaLog
-from connectors.log import NewRecord, TopicSpec
+from connectors.log import NewRecord, PartitionOffsets, TopicSpec
 from connectors.regions import check_owner, claim_region, record_partition_count, region_of
 from dwcp.client.http import user_name
 from dwcp.config.compliance import check_kafka
@@ -18,7 +18,7 @@ from dwcp.config.region import RegionConfig
 from dwcp.deprecated.topics import upgrade_topics
 from dwcp.node.partition_count import allow_surplus
 from schemas.amendments import SWITCH
-from schemas.errors import ConfigError, LogUnavailableError
+from schemas.errors import ConfigError, LogError, LogUnavailableError
 from streams.security.audit import write_act
 from streams.security.kafka_access import node_access
 from streams.topics import (
@@ -126,9 +126,10 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection
     new_specs = [spec for spec in specs if spec not in old_specs]
     await _create(log_, old_specs)
     await _create(log_, [spec for spec in new_specs if spec.name != STATE])
-    for spec in new_specs:
-        if spec.name == STATE:
-            await _create_state(log_, spec)
+    # Last, so that a producer which waits for this topic has no time to overtake the switch.
+    await _create(log_, [spec for spec in new_specs if spec.name == STATE])
+    if STATE in names:
+        await _switch_empty(log_, config.state.partition_count, is_new=STATE not in existing)
     await log_.require_access(access)  # of new ones, too
     await claim_region(log_, config.region)
     await record_partition_count(log_, config.state.partition_count)
@@ -144,8 +145,18 @@ async def _create(log_: KafkaLog, specs: Sequence[TopicSpec]) -> None:
         log.warning("topic.weaker", text=warning)
 
 
-async def _create_state(log_: KafkaLog, spec: TopicSpec) -> None:
-    """Switch the log to merge rules 2 at once, because producers do not wait for its owners."""
-    await _create(log_, [spec])
+async def _switch_empty(log_: KafkaLog, partition_count: int, *, is_new: bool) -> None:
+    """Switch empty partitions to merge rules 2, because producers do not wait for their owners."""
+    empty = [(STATE, number) for number in range(partition_count)]
     switch = [NewRecord(None, SWITCH)]
-    await gather(log_.append(STATE, number, switch) for number in range(spec.partition_count))
+    try:
+        if not is_new:
+            offsets = await log_.partition_offsets(empty)
+            empty = [tp for tp, bounds in offsets.items() if _is_empty(bounds)]
+        await gather(log_.append(*tp, switch) for tp in empty)
+    except LogError as error:  # each owner switches its partition in any case
+        log.warning("rules.not_switched", error=str(error))
+
+
+def _is_empty(bounds: PartitionOffsets | LogError) -> bool:
+    return not isinstance(bounds, LogError) and bounds.high_watermark == 0

@@ -87,6 +87,18 @@ async def test_a_producer_need_not_wait_for_the_first_owner_of_a_new_log(is_kill
 
 
 @simulated
+async def test_an_empty_log_that_an_administrator_has_created_is_switched_as_early():
+    (region,) = await new_regions("a")
+    for spec in topics.topic_specs(topics.TopicSettings(1)):
+        region.cluster.create(spec)
+
+    async with before_it_joins(region):
+        produce(region, "vm", PUT, EDIT)
+
+    assert await document(region, "vm") == UNDER_RULES_2
+
+
+@simulated
 async def test_an_old_log_switches_while_its_peer_is_down_and_keeps_its_meaning():
     a, b = world = await upgraded_regions("a", "b")
 
