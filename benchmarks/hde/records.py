@@ -74,6 +74,8 @@ def events_of(record: LogRecord) -> list[Any]:
         name, content = decode_event(record.value or b"")
     except EventError:
         return [record]
+    if name == "RulesSwitch":
+        return []
     if name == "StateBatch":
         return list(content["changes"])
     return [content if name == "StateChange" else record]

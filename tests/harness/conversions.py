@@ -68,9 +68,9 @@ class FakeRegistry:
 class Origin(MemoryRegion):
     """The region `ams`. Its clock stands still until a test moves it."""
 
-    def __init__(self):
+    def __init__(self, *, is_switched=True):
         self.now_ms = APPENDED_MS
-        super().__init__("ams", new_cluster(1, clock=lambda: self.now_ms))
+        super().__init__("ams", new_cluster(1, clock=lambda: self.now_ms, is_switched=is_switched))
         self.registry = FakeRegistry()
         self.lost = []
         self._delivered = 0

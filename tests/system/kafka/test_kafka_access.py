@@ -184,7 +184,7 @@ async def test_the_merged_topic_waits_for_its_right_and_holds_nothing_up(
     await kafka.allow([one for one in node_access(REGION) if one.name != topics.MERGED])
     node = NodeProcess("eu-west-1", tmp_path / "node")
     config = {"region": REGION, "kafka": kafka.config(password), "link": {"plain": True}}
-    state = {"partition_count": PARTITIONS, "merged_topic": True}
+    state = {"partition_count": PARTITIONS}
     try:
         await node.start(config | {"state": state})
         answer = await post_json(node.url, "/state", {"entity": "vm-1", "document": {"n": -1}})
@@ -193,8 +193,8 @@ async def test_the_merged_topic_waits_for_its_right_and_holds_nothing_up(
         await until(is_refused, 60, "the refusal in the node's health")
         (problem,) = (await get_json(node.url, "/status"))["problems"]
         assert problem["remedy"].endswith("--operation DescribeConfigs --topic dwcp.merged")
-        _, report = await erase(node, "nobody", 30)
-        assert not report["waiting"]
+        _, report = await erase(node, "people/nobody", 30)
+        assert report.get("waiting") == [], report
 
         await kafka.add([one for one in node_access(REGION) if one.name == topics.MERGED])
         await until(is_filled, 90, "the topic")

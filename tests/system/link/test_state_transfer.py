@@ -28,7 +28,11 @@ async def filled() -> Region:
 
 
 def holds_the_same(one: Region, other: Region) -> bool:
+    """Apart from its own switch, which most of these tests do not ship."""
     ours, theirs = one.manager.view.store.digest(), other.manager.view.store.digest()
+    for number, digest in ours.partitions.items():
+        if digest.vector.get(one.name) == 1 and one.name not in theirs.partitions[number].vector:
+            del digest.vector[one.name]
     return len(ours.partitions) == PARTITION_COUNT and ours == theirs
 
 

@@ -19,6 +19,7 @@ from connectors.embedded.host import free_port
 from connectors.kafka.log import KafkaLog
 from dwcp.config.region import parse_config
 from dwcp.node.preparation import prepare_topics
+from schemas.amendments import SWITCH
 from schemas.errors import TopicMismatchError
 from schemas.kernels import kernel_name
 from schemas.state_records import MARK
@@ -349,7 +350,7 @@ def test_it_loads_and_creates_only_what_it_uses_and_leads_the_last_release(two_c
         # The writes that the last release took at this process create their topics when they come.
         (stored,) = new.post("/state", {"entity": "vm-1", "document": {}})["stored"]
         *marks, change = b.values("dwcp.state", stored["partition"])  # a mark tells Kafka's time
-        assert (marks, stored["offset"]) == ([MARK], 1)
+        assert (marks, stored["offset"]) == ([SWITCH, SWITCH, MARK], 3)
         assert b"vm-1" in change
         new.post("/logs/late", {"entries": [{"term": 1, "index": 1, "data": "YQ=="}]})
         assert [entry["data"] for entry in new.get("/logs/late")["entries"]] == ["YQ=="]
@@ -358,7 +359,7 @@ def test_it_loads_and_creates_only_what_it_uses_and_leads_the_last_release(two_c
         with two_clusters.mirror_run(path, prefix=old) as released:
             new.until(lambda: (owned(new), owned(released)) == (2, 2), "equal shares")
             write_and_wait(new)
-            assert offered(released) <= answers
+            assert offered(released) - {"/overview: merge_rules"} <= answers
             new.process.terminate()
             write_and_wait(released)
         assert new.process.wait(60) == 0  # a second SIGTERM would kill it while Python exits

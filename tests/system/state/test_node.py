@@ -3,7 +3,6 @@
 import asyncio
 import io
 import json
-import time
 from pathlib import Path
 from typing import Any
 
@@ -88,13 +87,13 @@ async def test_a_watcher_sees_what_the_other_region_writes(
     await lines.aclose()
 
 
-async def skip_command(east: DemoRegion, west: DemoRegion) -> list[str]:
+async def skip_command(east: DemoRegion) -> list[str]:
     """Return the command that a waiting region tells its operator."""
 
     def advice(status: dict[str, Any]) -> str:
         return "".join(trouble["message"] for trouble in status["ownership"]["troubles"].values())
 
-    told = advice(await shown(west.url, "/status", lambda s: "dwcp state skip" in advice(s)))
+    told = advice(await shown(east.url, "/status", lambda s: "dwcp state skip" in advice(s)))
     return [*told.partition("dwcp ")[2].split(), "--bootstrap", east.broker.bootstrap]
 
 
@@ -102,12 +101,10 @@ async def test_bad_records_become_dead_letters_and_their_neighbours_go_on(
     east: DemoRegion, west: DemoRegion
 ) -> None:
     before = await dead_letters(east)
-    far_ahead = (time.time_ns() // 1_000_000 + 60_000) << 16
     batch = {
         "producer": "test",
         "changes": [
             change("b/1", origin_region="nowhere"),
-            change("b/1", hybrid_timestamp=far_ahead),
             change("b/1", document="no json"),
             change("b/1"),
         ],
@@ -118,7 +115,7 @@ async def test_bad_records_become_dead_letters_and_their_neighbours_go_on(
     append_raw(east, "b/1", encode_event("StateChange", dict(change("b/1")))[:-3])
     append_raw(east, "b/1", encode_event("StateBatch", batch))
 
-    skip = await skip_command(east, west)
+    skip = await skip_command(east)
     assert (await asyncio.to_thread(CliRunner().invoke, main, skip)).exit_code == 0
     await until_document(west, "b/1", {"is": "well"})
 
@@ -127,7 +124,6 @@ async def test_bad_records_become_dead_letters_and_their_neighbours_go_on(
         "UnknownSchema": 1,
         "WrongEventType": 1,
         "WrongRegion": 1,
-        "ClockAhead": 1,
     }
 
     async def are_dead_letters() -> bool:

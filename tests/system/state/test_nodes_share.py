@@ -166,10 +166,11 @@ async def test_a_node_that_stops_hands_over_and_comes_back(
     first, second = west.nodes
     await write(east, "b/", 40, 1)
     await until_all(first, "b/", 40, 1)
+    before = (await get_json(first.url, "/status"))["restored"]
     await second.stop()
     await until_shared([first], 4)
     status = await get_json(first.url, "/status")
-    assert status["restored"]["records_replayed"] <= 2  # it left snapshots
+    assert status["restored"]["records_replayed"] <= before["records_replayed"] + 2  # snapshots
     await write(east, "b/", 40, 2)
     await until_all(first, "b/", 40, 2)
 

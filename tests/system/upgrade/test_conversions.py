@@ -1,4 +1,4 @@
-"""Released nodes, at the origin or elsewhere, come to the same state as one that converts."""
+"""What released nodes made of the records that need a conversion stays as it was."""
 
 import pickle
 import subprocess
@@ -7,10 +7,10 @@ import sys
 import pytest
 
 from connectors.log import NewRecord, RecordRange
+from schemas.amendments import SWITCH
 from schemas.field_writes import add_to_field
 from streams import topics
 from streams.state.admin.operators import skip_record
-from streams.state.records.conversion import without_originals
 from streams.state.records.replication import replica_records
 from tests.harness.conversions import Origin, exact, faust_json, framed
 from tests.harness.events import event
@@ -45,10 +45,10 @@ async def converted(*values):
     return ams
 
 
-def copies(ams, prepare=lambda part: part):
-    """Return the replica topic of a peer; a released sender prepares nothing."""
+def copies(ams):
+    """Return the replica topic of a peer; a released sender leaves no original out."""
     records = ams.records()
-    part = prepare(RecordRange(0, 0, records[-1].offset + 1, records))
+    part = RecordRange(0, 0, records[-1].offset + 1, records)
     peer = Origin()
     for record in replica_records("ams", part, {0: 0}):
         peer.cluster.append(topics.REPLICA, 0, record)
@@ -59,34 +59,6 @@ def assert_alike(old, ams):
     assert not old["is_paused"]
     assert old["document"] == ams.document
     assert old["fingerprint"] == ams.manager.view.store.partitions[0].fingerprint
-
-
-async def test_over_a_link_a_release_applies_every_form(released):
-    ams = await converted(framed(ADD), exact(ADD), faust_json(add={"/n": 1}))
-
-    old = released("iad", topics.REPLICA, copies(ams, without_originals).records(topics.REPLICA))
-
-    assert ams.document == {"n": 3}
-    assert_alike(old, ams)
-    assert old["letters"] == []
-
-
-async def test_a_release_that_reads_the_originals_counts_each_once(released):
-    ams = await converted(framed(ADD), faust_json(add={"/n": 1}))
-
-    assert ams.document == {"n": 2}
-    assert_alike(released("ams", topics.STATE, ams.records()), ams)
-    assert_alike(released("iad", topics.REPLICA, copies(ams).records(topics.REPLICA)), ams)
-
-
-async def test_a_release_that_reads_an_exact_fingerprint_waits_and_may_skip_it(released):
-    ams = await converted(exact(ADD))
-    old = released("iad", topics.REPLICA, copies(ams).records(topics.REPLICA))
-    assert (old["is_paused"], old["document"]) == (True, None)
-
-    await skip_record(ams.log, 0, 0)
-
-    assert_alike(released("iad", topics.REPLICA, copies(ams).records(topics.REPLICA)), ams)
 
 
 async def test_originals_that_a_release_has_sent_change_nothing_here():
@@ -100,11 +72,11 @@ async def test_originals_that_a_release_has_sent_change_nothing_here():
         iad.view.store.partitions[0].fingerprint == ams.manager.view.store.partitions[0].fingerprint
     )
     assert (iad.pauses, iad.letters.written) == ({}, {})
-    assert peer.records() == []
+    assert [record.value for record in peer.records()] == [SWITCH]
 
 
 async def test_what_a_release_refused_stays_refused_and_what_it_waited_for_is_applied(released):
-    ams = Origin()
+    ams = Origin(is_switched=False)
     ams.append(framed(ADD), faust_json(add={"/n": 1}))
     skipped = ams.append(exact(ADD))
     await skip_record(ams.log, 0, skipped)
@@ -122,11 +94,11 @@ async def test_what_a_release_refused_stays_refused_and_what_it_waited_for_is_ap
 async def test_before_the_switch_a_lifetime_is_rejected_as_a_release_does(released):
     changes = [{"add": {"/n": 1}}, {"add": {"/n": 5}, "ttl_s": 9}, {"document": {}, "ttl_s": 9}]
     as_json = b'{"entity": "e", "document": {}, "ttl_s": 9}'
-    ams = await converted(
-        *(event(avro_change("ams", one | {"entity": "e"})) for one in changes), as_json
-    )
-
+    ams = Origin(is_switched=False)
+    ams.append(*(event(avro_change("ams", one | {"entity": "e"})) for one in changes), as_json)
     old = released("ams", topics.STATE, ams.records())
+
+    await ams.start()
 
     assert ams.document == {"n": 1}
     assert_alike(old, ams)
