@@ -28,7 +28,7 @@ from connectors.cluster_identity import IDENTITY, ClusterIdentity
 from connectors.kafka.broker_connection import Connection
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.connections import CLOSE_S, FAILURES, shared_task
-from connectors.kafka.numbering import NUMBER_REFUSALS, Numbering
+from connectors.kafka.numbering import NUMBER_REFUSALS, BatchNumbering
 from connectors.kafka.overrides import using
 from connectors.kafka.protocol.error_codes import error_class, explain
 from connectors.retries import backoff_s
@@ -179,7 +179,7 @@ class _Sender(Sender):  # type: ignore[misc] # aiokafka is untyped
     def __init__(self, client: _Client, *, acks: int, txn_manager: Any, **options: Any) -> None:
         super().__init__(client, acks=acks, txn_manager=txn_manager, **options)
         is_ours_to_number = acks == _ALL_REPLICAS and txn_manager is None
-        self.numbering = Numbering(client) if is_ours_to_number else None
+        self.numbering = BatchNumbering(client) if is_ours_to_number else None
 
     def put_back(self, batch: Any) -> None:
         self._message_accumulator.reenqueue(batch)

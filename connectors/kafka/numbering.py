@@ -24,7 +24,7 @@ _SEQUENCES: Final = 1 << 31
 _UNUSED_TIMEOUT_MS: Final = 60_000  # of transactions
 
 
-class Numbering:
+class BatchNumbering:
     """The producer id and the sequences of one producer."""
 
     def __init__(self, client: Any) -> None:

@@ -29,7 +29,7 @@ from streams.state.records.rerouting import (
     RESENT_HEADER,
 )
 from streams.state.rules.overtaking import acts_anywhere
-from streams.state.rules.recent_writes import RecentWrites, Write
+from streams.state.rules.recent_writes import RecentWrite, RecentWrites
 from streams.topics import REPLICA, STATE
 
 WATCH_MS: Final = 60_000
@@ -186,6 +186,6 @@ class Witness:
                 self._keep(write)
             self._size_bytes += record.size_bytes
 
-    def _keep(self, write: Write) -> None:
+    def _keep(self, write: RecentWrite) -> None:
         self._recent.add(write)
         self._size_bytes += _WRITE_BYTES

@@ -18,7 +18,7 @@ from streams.state.records.rerouting import (
     resent_place,
 )
 from streams.state.rules.edits import Edits
-from streams.state.rules.recent_writes import Write
+from streams.state.rules.recent_writes import RecentWrite
 
 
 class WriteReader:
@@ -29,7 +29,7 @@ class WriteReader:
         self._state = state
         self._originals_ms: dict[int, int] = {}  # of the records that await their conversions
 
-    def writes_of(self, record: LogRecord, position: Position) -> Iterator[Write]:
+    def writes_of(self, record: LogRecord, position: Position) -> Iterator[RecentWrite]:
         """Yield the writes of a record. Those of our log have to come in order."""
         region, offset, time_ms, _ = position
         appended_ms = self._appended_ms(record) if region == self._region else time_ms
@@ -42,7 +42,7 @@ class WriteReader:
                 continue  # it goes by its timestamp, wherever it stands
             version, source = Version(stamp, region, offset, index), (region, partition)
             entity_id = change["entity_id"]
-            yield Write(entity_id, source, written_ms, version, Edits(change), is_conditional)
+            yield RecentWrite(entity_id, source, written_ms, version, Edits(change), is_conditional)
 
     def _appended_ms(self, record: LogRecord) -> int:
         """Return the append time of a record of our log, or else of its original."""

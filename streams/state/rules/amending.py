@@ -35,7 +35,7 @@ from streams.state.rules.corrections import UNUSED_PATH, Corrections
 from streams.state.rules.excerpts import Cipher, Excerpts
 from streams.state.rules.newer_writes import marked
 from streams.state.rules.overlay import Overlay, Seen
-from streams.state.rules.overtaking import BY_STAMP, IN_LOG, Placement, place_copy
+from streams.state.rules.overtaking import BY_STAMP, IN_LOG, ChangeOrder, place_copy
 from streams.state.rules.patch_review import PatchReview, Sight
 from streams.state.rules.recent_writes import RecentWrites
 from streams.state.rules.reinstating import Reinstatement
@@ -212,12 +212,12 @@ class Amending:
 
     def _place(
         self, before: Entity, change: StateChange, version: Version, offset: int
-    ) -> Placement:
+    ) -> ChangeOrder:
         if self.unseen.may_have_missed(offset, before.newest):
             return BY_STAMP
         return BY_STAMP if self._is_late(before, change, version) else IN_LOG
 
-    def _place_copy(self, view: View, change: StateChange, version: Version) -> Placement:
+    def _place_copy(self, view: View, change: StateChange, version: Version) -> ChangeOrder:
         later = self.recent.later_than(version, stamp_wall_ms(version.stamp))
         excerpts = Excerpts(change["entity_id"], self._cipher)
         return place_copy(view, change, version, later, excerpts)
@@ -228,7 +228,7 @@ class Amending:
         view: View,
         change: StateChange,
         version: Version,
-        placement: Placement,
+        placement: ChangeOrder,
     ) -> PatchReview:
         if before.hidden_until >= 0 and version.stamp > before.hidden_until:
             self._queue_all(before.entity_id, clearing_leftovers(view(WHOLE)))

@@ -16,7 +16,7 @@ from streams.state.crdt.rules2 import is_mentioned
 from streams.state.crdt.rules2_types import Base, Contributions, Excluded, Members, Run, Sum, Value
 from streams.state.rules.edits import Edit, Edits
 from streams.state.rules.excerpts import Excerpts
-from streams.state.rules.recent_writes import Later, Write
+from streams.state.rules.recent_writes import Later, RecentWrite
 from streams.state.rules.scopes import Scope, View
 from streams.state.rules.steps import Draft
 
@@ -75,7 +75,7 @@ class NewerWrites:
         mark = view(Scope([_MARK_PATH])).fields.get((_MARK_PATH, Value.name))
         self._marked_stamp = -1 if mark is None else mark.version.stamp
         self.is_complete = later.is_complete
-        self._later: defaultdict[str, list[tuple[Write, Edit]]] = defaultdict(list)  # by path
+        self._later: defaultdict[str, list[tuple[RecentWrite, Edit]]] = defaultdict(list)  # by path
         for write, edit in later.edits():
             self._later[edit.path].append((write, edit))
         self.adds: dict[tuple[str, str], list[Any]] = {}

@@ -33,7 +33,7 @@ from streams.state.crdt.rules2_types import Base, Members, Sum
 from streams.state.rules.edits import Edit, Edits
 from streams.state.rules.excerpts import Excerpts, extent
 from streams.state.rules.newer_writes import LaterAdds, NewerWrites, is_wholly_older
-from streams.state.rules.recent_writes import Later, Write
+from streams.state.rules.recent_writes import Later, RecentWrite
 from streams.state.rules.scopes import WHOLE, Scope, View
 
 _PLAIN: Final = frozenset({"set", "remove"})
@@ -46,8 +46,8 @@ class Precedence(Enum):
     BY_STAMP = auto()  # it replaces only what is older
 
 
-class Placement(NamedTuple):
-    """A placement is what a review has to know about the order of its change.
+class ChangeOrder(NamedTuple):
+    """What a review has to know about the order of its change.
 
     Attributes:
         later_adds: They have overtaken a copy, and outlast its resets.
@@ -59,14 +59,14 @@ class Placement(NamedTuple):
     refusal: ConflictError | None = None
 
 
-IN_LOG: Final = Placement(Precedence.IN_LOG)
-BY_STAMP: Final = Placement(Precedence.BY_STAMP)
+IN_LOG: Final = ChangeOrder(Precedence.IN_LOG)
+BY_STAMP: Final = ChangeOrder(Precedence.BY_STAMP)
 
 
 class _Conflict(NamedTuple):
     own: Edit
     later: Edit
-    write: Write
+    write: RecentWrite
 
 
 def acts_anywhere(change: StateChange) -> bool:
@@ -76,7 +76,7 @@ def acts_anywhere(change: StateChange) -> bool:
 
 def place_copy(
     view: View, change: StateChange, version: Version, later: Later, excerpts: Excerpts
-) -> Placement:
+) -> ChangeOrder:
     """Return where a rerouted change acts, given its entity before it."""
     newest = view(Scope(())).newest
     is_last = not later.writes and (newest is None or newest < version)
@@ -96,12 +96,12 @@ def place_copy(
     newer = NewerWrites(view, scope, version, later, edits, excerpts)
     judge = _patch_verdicts if is_patch else _document_verdicts
     if all(_conflict_verdicts(newer, conflicts, later)) and all(judge(newer, change, excerpts)):
-        return Placement(Precedence.BY_STAMP, newer.adds)
+        return ChangeOrder(Precedence.BY_STAMP, newer.adds)
     is_known = is_patch and later.is_complete
     doubtful = [conflict.own for conflict in conflicts] if is_known else edits.all
     if not any(edit.replaces for edit in doubtful):
         return IN_LOG
-    return Placement(Precedence.BY_STAMP, refusal=_overtaken(change))
+    return ChangeOrder(Precedence.BY_STAMP, refusal=_overtaken(change))
 
 
 def _overtaken(change: StateChange) -> ConflictError:

@@ -30,7 +30,7 @@ from streams.state.crdt.rules2 import REPLACING, in_order, needs_keys
 from streams.state.crdt.rules2_types import Base, Contributions, Members, Siblings, Sum, Value
 from streams.state.rules.corrections import UNUSED_PATH
 from streams.state.rules.excerpts import Cipher, Excerpts, extent
-from streams.state.rules.overtaking import Placement
+from streams.state.rules.overtaking import ChangeOrder
 from streams.state.rules.plain_json import Editor
 from streams.state.rules.review import Review
 from streams.state.rules.scopes import WHOLE, Scope, View, part_of
@@ -65,7 +65,7 @@ class PatchReview(Review):
         version: Version,
         cipher: Cipher | None,
         *,
-        placement: Placement,
+        placement: ChangeOrder,
         sight: Sight,
     ) -> None:
         self._deltas = in_order(change["deltas"])

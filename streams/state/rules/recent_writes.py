@@ -21,7 +21,7 @@ Source = tuple[str, int | None]
 """Where a producer wrote: the region, and for a misplaced change the partition."""
 
 
-class Write(NamedTuple):
+class RecentWrite(NamedTuple):
     """A change that has been applied.
 
     Attributes:
@@ -46,10 +46,10 @@ class Later(NamedTuple):
     """
 
     written_ms: int
-    writes: list[Write]
+    writes: list[RecentWrite]
     is_complete: bool
 
-    def edits(self) -> Iterator[tuple[Write, Edit]]:
+    def edits(self) -> Iterator[tuple[RecentWrite, Edit]]:
         """Yield all their edits."""
         return ((write, edit) for write in self.writes for edit in write.edits.all)
 
@@ -64,10 +64,10 @@ class RecentWrites:
 
     def __init__(self) -> None:
         self.complete_from_ms = math.inf
-        self.current: Write | None = None
-        self._writes: defaultdict[str, dict[Source, list[Write]]] = defaultdict(dict)
+        self.current: RecentWrite | None = None
+        self._writes: defaultdict[str, dict[Source, list[RecentWrite]]] = defaultdict(dict)
 
-    def add(self, write: Write) -> None:
+    def add(self, write: RecentWrite) -> None:
         """Remember a write."""
         writes = self._writes[write.entity_id].setdefault(write.source, [])
         bisect.insort(writes, write, key=_WRITTEN_MS)
@@ -92,7 +92,7 @@ class RecentWrites:
         copy = self.current
         if copy is None or copy.version != version:
             return Later(written_ms, [], is_complete=False)
-        later: list[Write] = []
+        later: list[RecentWrite] = []
         is_complete = self.complete_from_ms <= written_ms
         for source, writes in self._writes.get(copy.entity_id, {}).items():
             first_ms = written_ms + 1 if source == copy.source else written_ms

@@ -25,7 +25,7 @@ from streams.state.crdt.reading import ByType, build_on, contributions, lay_fiel
 from streams.state.crdt.rules2 import is_mentioned
 from streams.state.crdt.rules2_types import Contributions, Excluded, Members, Siblings, Sum, Value
 from streams.state.rules.newer_writes import is_wholly_older
-from streams.state.rules.overtaking import Placement, Precedence
+from streams.state.rules.overtaking import ChangeOrder, Precedence
 from streams.state.rules.scopes import WHOLE
 from streams.state.rules.steps import (
     Draft,
@@ -48,7 +48,7 @@ class Review:
     """
 
     def __init__(
-        self, entity: Entity, change: StateChange, version: Version, placement: Placement
+        self, entity: Entity, change: StateChange, version: Version, placement: ChangeOrder
     ) -> None:
         self.refusal: ConflictError | None = placement.refusal
         self.scope = WHOLE
@@ -125,7 +125,7 @@ class DocumentReview(Review):
         entity: Entity,
         change: StateChange,
         version: Version,
-        placement: Placement,
+        placement: ChangeOrder,
         *,
         has_expired: bool,
     ) -> None:
