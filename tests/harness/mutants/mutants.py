@@ -208,8 +208,8 @@ MUTANTS: Final = (
     Mutant(
         "a bad change hides the rest of its batch",
         f"{_PARTITION}._apply_changes",
-        'continue\n        if "steps"',
-        'break\n        if "steps"',
+        "continue\n        is_newest",
+        "break\n        is_newest",
     ),
     Mutant(
         "drift is not checked",
