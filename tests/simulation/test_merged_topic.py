@@ -4,6 +4,7 @@ import json
 import math
 import time
 from dataclasses import replace
+from itertools import groupby
 from unittest import mock
 
 import pytest
@@ -577,15 +578,29 @@ async def test_added_partitions_stay_empty_and_stop_no_publisher(region):
     assert region.cluster.offsets(topics.MERGED)[-1] == (0, 0)
 
 
+def counts_after(operations):
+    """Yield what a counter reads after each write. A deleted entity takes no adds."""
+    count = 0
+    for operation in operations:
+        if operation is delete:
+            count = None
+        elif operation is put:
+            count = count or 0
+        elif count is not None:
+            count += 1
+        yield count
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 async def test_kills_zombies_and_aborts_at_random(region, seed):
     region.dice.seed(seed)
     dice, region.lag_s = region.dice, 0.02
-    nodes = [region.replace_node()]
+    nodes, written = [region.replace_node()], {name: [] for name in NAMES}
     for _ in range(60):
         for name in dice.choices(NAMES, k=5):
-            region.write(dice.choice([add, add, add, put, delete])(name))
+            written[name].append(dice.choice([add, add, add, put, delete]))
+            region.write(written[name][-1](name))
             await pause_s(dice.expovariate(10))
         node, fault = dice.choice(nodes[-3:]), dice.randrange(10)
         if fault <= 2:
@@ -603,4 +618,5 @@ async def test_kills_zombies_and_aborts_at_random(region, seed):
 
     region.check()
     for name in region.seen:
-        assert region.counts(name) == sorted(region.counts(name))
+        remaining = counts_after(written[name])
+        assert all(count in remaining for count, _ in groupby(region.counts(name))), name

@@ -171,7 +171,7 @@ def test_regions_get_more_partitions_on_their_own_clusters(operator):
     assert deleted.isdisjoint(BYSTANDERS)
     operator.kafka("eu").write("orders", [b"meanwhile"])
 
-    operator.config["state"]["partition_count"] = 12
+    operator.config["state"] = {"partition_count": 12}
     for name, region in regions.items():
         call(region.start_nodes())
         (operator.folder / f"{name}.yaml").symlink_to(region.nodes[0].config_path)

@@ -382,6 +382,11 @@ class FakeBroker:
         for tp in partitions:
             if tp in waiting:
                 continue
+            if tp[0] not in self.cluster.topics():  # deleted meanwhile, with its open transactions
+                self._producers[tp].clear()
+                self.cluster.open_transactions.pop(tp, None)
+                transaction.partitions.remove(tp)
+                continue
             if self._loses_marker(transaction, tp):
                 transaction.partitions.remove(tp)
                 self.break_count += 1
