@@ -104,10 +104,17 @@ class Operators(Load):
         for name, peer in itertools.permutations(pair):
             await self.run.order(self.world[name], "/federation/leave", {"region": peer})
 
+    def _is_known_everywhere(self, name):
+        """A region that was cut off when another joined rightly refuses to evict that one."""
+        others = (region for region in self.run.members if region.name != name)
+        nodes = (node for region in others for node in region.nodes if node.is_ready)
+        return all(name in node.membership.peers.known for node in nodes)
+
     async def evict(self):
         whole = nx.Graph([*self.graph.edges, *self.removed])
         names = [name for name in self.graph if name not in {*nx.articulation_points(whole)}]
         names = [name for name in names if any(name not in edge for edge in self.graph.edges)]
+        names = [name for name in names if self._is_known_everywhere(name)]
         if len(self.run.members) < 3 or not names:
             return
         victim = self.world[name := self.dice.choice(names)]
