@@ -107,8 +107,8 @@ class Operators(Load):
     def _is_known_everywhere(self, name):
         """A region that was cut off when another joined rightly refuses to evict that one."""
         others = (region for region in self.run.members if region.name != name)
-        nodes = (node for region in others for node in region.nodes if node.is_ready)
-        return all(name in node.membership.peers.known for node in nodes)
+        views = (node.membership for region in others for node in region.nodes if node.is_ready)
+        return all(name in view.standings or name in view.peers.known for view in views)
 
     async def evict(self):
         whole = nx.Graph([*self.graph.edges, *self.removed])
