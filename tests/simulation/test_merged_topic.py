@@ -618,5 +618,5 @@ async def test_kills_zombies_and_aborts_at_random(region, seed):
 
     region.check()
     for name in region.seen:
-        remaining = counts_after(written[name])
+        remaining = counts_after(written[name])  # `in` consumes it, so the order counts
         assert all(count in remaining for count, _ in groupby(region.counts(name))), name

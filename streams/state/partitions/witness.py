@@ -25,9 +25,7 @@ from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.write_reader import WriteReader
 from streams.state.records.replication import read_origin
-from streams.state.records.rerouting import (
-    RESENT_HEADER,
-)
+from streams.state.records.rerouting import RESENT_HEADER
 from streams.state.rules.overtaking import acts_anywhere
 from streams.state.rules.recent_writes import RecentWrite, RecentWrites
 from streams.topics import REPLICA, STATE

@@ -116,17 +116,17 @@ class Amending:
             and LIFETIME in before.fields
             and self._has_expired(self.view(entity), change, version)
         )
-        placement = self._place_copy(view, change, version) if is_rerouted(change) else None
-        is_doubtful = has_expired or (placement is not None and placement.refusal is not None)
+        order = self._place_copy(view, change, version) if is_rerouted(change) else None
+        is_doubtful = has_expired or (order is not None and order.refusal is not None)
         is_sufficient = not is_doubtful and is_self_sufficient(before, change, version)
         if is_sufficient or _is_hidden_event(before, change, version):
             return apply()
-        placement = placement or self._place(before, change, version, offset)
+        order = order or self._place(before, change, version, offset)
         review: DocumentReview | PatchReview
         if change["operation"] == "patch":
-            review = self._begin_patch(before, view, change, version, placement)
+            review = self._begin_patch(before, view, change, version, order)
         else:
-            review = DocumentReview(before, change, version, placement, has_expired=has_expired)
+            review = DocumentReview(before, change, version, order, has_expired=has_expired)
         if review.refusal is None:
             added = apply()
         else:
@@ -228,12 +228,12 @@ class Amending:
         view: View,
         change: StateChange,
         version: Version,
-        placement: ChangeOrder,
+        order: ChangeOrder,
     ) -> PatchReview:
         if before.hidden_until >= 0 and version.stamp > before.hidden_until:
             self._queue_all(before.entity_id, clearing_leftovers(view(WHOLE)))
         sight = self._sight(before, change)
-        return PatchReview(view, change, version, self._cipher, placement=placement, sight=sight)
+        return PatchReview(view, change, version, self._cipher, order=order, sight=sight)
 
     def _sight(self, entity: Entity, change: StateChange) -> Sight:
         seen = {position["region"]: position["offset"] for position in change.get("seen") or ()}

@@ -65,13 +65,13 @@ class PatchReview(Review):
         version: Version,
         cipher: Cipher | None,
         *,
-        placement: ChangeOrder,
+        order: ChangeOrder,
         sight: Sight,
     ) -> None:
         self._deltas = in_order(change["deltas"])
         scope = Scope.of(self._deltas)
         entity = view(scope if self._deltas else WHOLE)
-        super().__init__(entity, change, version, placement)
+        super().__init__(entity, change, version, order)
         self.scope = scope
         self._sight = sight
         self._paths = list(dict.fromkeys(delta["path"] for delta in self._deltas))

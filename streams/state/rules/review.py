@@ -48,14 +48,14 @@ class Review:
     """
 
     def __init__(
-        self, entity: Entity, change: StateChange, version: Version, placement: ChangeOrder
+        self, entity: Entity, change: StateChange, version: Version, order: ChangeOrder
     ) -> None:
-        self.refusal: ConflictError | None = placement.refusal
+        self.refusal: ConflictError | None = order.refusal
         self.scope = WHOLE
         self._change = change
         self._version = version
-        self._later_adds = placement.later_adds
-        self.is_late = placement.precedence is Precedence.BY_STAMP
+        self._later_adds = order.later_adds
+        self.is_late = order.precedence is Precedence.BY_STAMP
         self._lifetime_slots: Collection[SlotKey] = ()  # of the value that counts
         if lifetime := entity.lifetime:
             self._lifetime_slots = lifetime.slots_of([lifetime.member_of(lifetime.read())])
@@ -125,11 +125,11 @@ class DocumentReview(Review):
         entity: Entity,
         change: StateChange,
         version: Version,
-        placement: ChangeOrder,
+        order: ChangeOrder,
         *,
         has_expired: bool,
     ) -> None:
-        super().__init__(entity, change, version, placement)
+        super().__init__(entity, change, version, order)
         self._kept: set[str] = set()
         self._kept_of_rules_1: set[str] = set()
         self._bases: list[Step] = []

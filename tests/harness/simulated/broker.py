@@ -384,7 +384,7 @@ class FakeBroker:
                 continue
             if tp[0] not in self.cluster.topics():  # deleted meanwhile, with its open transactions
                 self._producers[tp].clear()
-                self.cluster.open_transactions.pop(tp, None)
+                self._update_last_stable_offset(tp)
                 transaction.partitions.remove(tp)
                 continue
             if self._loses_marker(transaction, tp):
