@@ -8,7 +8,7 @@ from dwcp.node.module import Node
 from streams import topics
 from streams.links.addresses import announced_address, named_node
 from streams.ownership.assignment import LINK, Member
-from streams.state.partitions.manager import PartitionManager
+from streams.state.partitions.owning.manager import PartitionManager
 from transport.session.events import Identity
 
 KAFKA_ID_S: Final = 30.0  # between questions whether `dwcp.state` was recreated

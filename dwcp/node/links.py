@@ -22,7 +22,7 @@ from streams.state.gossip.receiving.receiver import StateReceiver
 from streams.state.gossip.routes import OriginPartition
 from streams.state.gossip.sending.sender import StateSender
 from streams.state.gossip.status import silence
-from streams.state.partitions.transaction_monitor import TransactionMonitor
+from streams.state.partitions.owning.transaction_monitor import TransactionMonitor
 from streams.state.repair.channel import VerifyClient, VerifyServer
 
 

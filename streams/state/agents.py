@@ -28,10 +28,10 @@ from connectors.supervisor import Fail, supervised, vital
 from schemas.errors import LogError, WriterFencedError
 from streams import topics
 from streams.ownership.assignment import REROUTES
-from streams.state.partitions.handover import Handover
-from streams.state.partitions.maintenance import EXPIRY_S, MARK_MS, Maintenance
-from streams.state.partitions.manager import PartitionManager
-from streams.state.partitions.round_applier import RoundApplier
+from streams.state.partitions.owning.handover import Handover
+from streams.state.partitions.owning.maintenance import EXPIRY_S, MARK_MS, Maintenance
+from streams.state.partitions.owning.manager import PartitionManager
+from streams.state.partitions.owning.round_applier import RoundApplier
 
 log = structlog.get_logger(__name__)
 

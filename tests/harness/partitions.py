@@ -1,7 +1,7 @@
 """A partition manager that tests can drive without a consumer group."""
 
-from streams.state.partitions.maintenance import Maintenance
-from streams.state.partitions.manager import PartitionManager, StateSettings
+from streams.state.partitions.owning.maintenance import Maintenance
+from streams.state.partitions.owning.manager import PartitionManager, StateSettings
 
 
 def _raise(error):

@@ -13,7 +13,7 @@ from streams.state.crdt.entity_records import vector_of
 from streams.state.crdt.merging import merge_bucket
 from streams.state.crdt.outcomes import Position
 from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
-from streams.state.partitions.write_reader import WriteReader
+from streams.state.partitions.applying.write_reader import WriteReader
 from streams.state.rules.amending import Amending
 from streams.state.snapshots.format import (
     MANIFEST_KEY,

@@ -17,7 +17,7 @@ from schemas.partitioning import partition_of
 from streams import topics
 from streams.consensus.scopes import Scope
 from streams.state.crdt.entity import Entity
-from streams.state.partitions.maintenance import Maintenance
+from streams.state.partitions.owning.maintenance import Maintenance
 from streams.state.records.replication import Origin, origin_headers
 from streams.web.server.guard import Guard
 from tests.harness.clocks import Clock

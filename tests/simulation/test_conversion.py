@@ -27,7 +27,7 @@ from streams import topics
 from streams.mirror.registry.client import Registry
 from streams.settings_topic import SettingsView
 from streams.state.admin.operators import dead_letters, replay_letter, skip_record
-from streams.state.partitions import converter
+from streams.state.partitions.appending import converter
 from streams.state.records.conversion import CONVERTED_HEADER
 from streams.state.records.dead_letters import Place
 from streams.state.records.rerouting import RESENT_HEADER, resent_source

@@ -22,7 +22,7 @@ from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.partitions import PartitionSweeper
 from streams.erasure.subjects import Fingerprint
 from streams.settings_topic import SettingsView
-from streams.state.partitions.amender import Amender
+from streams.state.partitions.appending.amender import Amender
 from streams.state.reads.documents import merged_json
 from tests.harness.clocks import DAY_MS
 from tests.harness.stepped_sites import Site

@@ -14,7 +14,7 @@ from streams.mirror.positions.records import Position, claim_key
 from streams.mirror.positions.slot_contents import PendingWrite
 from streams.ownership.assignment import CAPABILITIES, Assignment
 from streams.ownership.io.membership import GroupMembership
-from streams.state.partitions.manager import writer_name
+from streams.state.partitions.owning.manager import writer_name
 from tests.harness.partitions import DrivenManager
 from tests.harness.position_stores import Writers, lone_store
 from tests.harness.simulated.mirror_clusters import SLOTS, Cluster

@@ -10,7 +10,7 @@ import pytest
 from schemas.errors import LogUnavailableError
 from schemas.framing import merged_entity
 from streams.state.merged.records import TopicContents
-from streams.state.partitions import handover
+from streams.state.partitions.owning import handover
 from streams.state.snapshots.loading import SnapshotLoad
 from streams.topics import MERGED
 from tests.harness.simulated.nodes.kafka import Outage

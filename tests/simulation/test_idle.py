@@ -17,8 +17,8 @@ from streams import topics
 from streams.consensus.agent import GroupAgent
 from streams.consensus.io.topic import TopicLog, prepare_topics
 from streams.consensus.member import HEARTBEAT_MS, SILENCE_MS, Member
-from streams.state.partitions.cleaner import PartitionCleaner
-from streams.state.partitions.maintenance import EXPIRY_S
+from streams.state.partitions.applying.cleaner import PartitionCleaner
+from streams.state.partitions.owning.maintenance import EXPIRY_S
 from streams.state.queries.search import FREE_S, Search
 from tests.harness.memory_region import MemoryRegion, in_background, new_cluster
 

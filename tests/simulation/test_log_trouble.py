@@ -20,8 +20,8 @@ from schemas.partitioning import partition_of
 from streams import topics
 from streams.links.io.outbound import OutboundLink
 from streams.state.admin.offset_reset import accept
-from streams.state.partitions import manager as managers
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning import manager as managers
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.records.replication import Origin, origin_headers
 from streams.topics import UNREADABLE
 from tests.harness.events import event, put

@@ -29,7 +29,7 @@ from streams.state.crdt.entity_records import entity_record, load_entity
 from streams.state.crdt.merging import Buckets
 from streams.state.crdt.partition import PartitionState
 from streams.state.merged import publisher as merged_publisher
-from streams.state.partitions.maintenance import Maintenance
+from streams.state.partitions.owning.maintenance import Maintenance
 from streams.state.snapshots.format import MERGED_KEY, encode_bucket
 from streams.web.state.merged_metrics import merged_metrics
 from tests.harness.events import delete, patch, put

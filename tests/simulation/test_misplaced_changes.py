@@ -21,7 +21,7 @@ from streams.state.admin.offset_reset import accept
 from streams.state.admin.operators import dead_letters
 from streams.state.admin.salvage import salvage
 from streams.state.admin.undecided import end_undecided
-from streams.state.partitions import detour
+from streams.state.partitions.appending import detour
 from streams.state.records.dead_letters import Place
 from streams.state.records.rerouting import LastStamps, Misplaced, in_log_order, rerouted
 from tests.harness.conversions import exact, faust_json

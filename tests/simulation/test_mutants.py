@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-import streams.state.partitions.appender as importer
+import streams.state.partitions.appending.appender as importer
 from streams.state.crdt.entity import Entity
 from streams.state.records.replication import replica_records
 from tests.harness.mutants import mutants

@@ -15,7 +15,7 @@ from schemas.partitioning import partition_of
 from schemas.registry import encode_event
 from streams import topics
 from streams.state.admin.operators import dead_letters
-from streams.state.partitions import witness
+from streams.state.partitions.applying import witness
 from streams.state.records.dead_letters import Place
 from streams.state.records.rerouting import (
     LastStamps,

@@ -14,8 +14,8 @@ from dwcp.node.modules.state import StateModule
 from schemas.errors import LogUnavailableError, PartitionNotHeldError
 from schemas.log_trouble import LogTruncatedError
 from streams import topics
-from streams.state.partitions import manager as managers
-from streams.state.partitions.manager import writer_name
+from streams.state.partitions.owning import manager as managers
+from streams.state.partitions.owning.manager import writer_name
 from tests.harness.events import APPENDED_MS, event, put
 from tests.harness.memory_region import (
     AssignedRegion,
@@ -328,7 +328,7 @@ async def test_a_revoked_recovery_ends_and_leaves_its_place_to_others(site, monk
         await asyncio.Event().wait()
 
     with monkeypatch.context() as patched:
-        patched.setattr(f"streams.state.partitions.partition.{step}", hang)
+        patched.setattr(f"streams.state.partitions.owning.partition.{step}", hang)
         site.manager.assign({0, 1})
         await asyncio.sleep(1)
     site.manager.assign({2})

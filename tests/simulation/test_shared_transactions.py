@@ -28,8 +28,8 @@ from schemas.errors import (
     RecordTooLargeError,
     WriterFencedError,
 )
-from streams.state.partitions.manager import shared_id_prefix
-from streams.state.partitions.transaction_monitor import TransactionMonitor
+from streams.state.partitions.owning.manager import shared_id_prefix
+from streams.state.partitions.owning.transaction_monitor import TransactionMonitor
 from streams.topics import STATE
 from tests.harness.simulated.broker import CODES, FakeBroker
 from tests.harness.waiting import pause_s, until

@@ -9,7 +9,7 @@ import pytest
 
 from connectors.log import NewRecord
 from schemas.partitioning import partition_of
-from streams.state.partitions import round_applier
+from streams.state.partitions.owning import round_applier
 from streams.topics import MERGED, STATE
 from tests.harness.events import change, event, put
 from tests.harness.simulated.merged import add

@@ -9,7 +9,7 @@ import pytest
 from connectors.log import LogRecord, RecordRange
 from schemas.errors import BadUnitError, LogUnavailableError
 from streams.state.gossip.receiving.replica_writer import GROUP_BYTES, ReplicaWriter, joined
-from streams.state.partitions.manager import PartitionManager
+from streams.state.partitions.owning.manager import PartitionManager
 from streams.state.records.replication import encode_batch
 from tests.harness.sessions import established, ship, tell
 from tests.harness.waiting import until

@@ -8,7 +8,7 @@ from connectors.log import Appended, LogRecord, RecordRange
 from schemas.state_records import MARK
 from schemas.time_marks import MarkKind, mark_kind_in
 from streams.state.crdt.outages import OUTAGES_KEPT
-from streams.state.partitions.marker import Marker
+from streams.state.partitions.appending.marker import Marker
 from streams.state.records.conversion import without_originals
 from streams.state.records.previews import reviewed_header
 from streams.state.snapshots.outages import outage_headers, read_outages

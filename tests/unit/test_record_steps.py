@@ -3,7 +3,7 @@
 import pytest
 
 from connectors.log import LogRecord
-from streams.state.partitions.record_steps import RecordStep, next_step
+from streams.state.partitions.applying.record_steps import RecordStep, next_step
 from streams.topics import UNREADABLE
 
 APPLY, SKIP, WAIT, REPLAY_GAP, REPLAY_DAMAGED = RecordStep

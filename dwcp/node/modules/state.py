@@ -25,9 +25,9 @@ from streams.state.agents import SnapshotTimes, add_agents, follow_group
 from streams.state.live.resumable import ResumableWatches
 from streams.state.live.source import Source
 from streams.state.merged.topic import MergedTopic
-from streams.state.partitions.handover import Handover
-from streams.state.partitions.manager import PartitionManager, StateSettings
-from streams.state.partitions.transaction_monitor import TransactionMonitor
+from streams.state.partitions.owning.handover import Handover
+from streams.state.partitions.owning.manager import PartitionManager, StateSettings
+from streams.state.partitions.owning.transaction_monitor import TransactionMonitor
 from streams.state.records.schema_ids import SchemaIds
 from streams.state.repair.digests import PeerDigests, digest_json
 from streams.state.snapshots.pacing import max_snapshot_delay_s

@@ -31,8 +31,8 @@ from streams.erasure.subjects import SALT_BYTES, Fingerprint
 from streams.links.io.queries import Queries
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.ownership.assignment import STATE, Member
-from streams.state.partitions.manager import PartitionManager
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.manager import PartitionManager
+from streams.state.partitions.owning.partition import OwnedPartition
 
 REQUESTS_MAX: Final = 100_000  # that are kept; settled ones make room
 OVERDUE_S: Final = 60.0

@@ -27,8 +27,8 @@ from streams.erasure.io.writing import write_scrubs
 from streams.erasure.scrubbing import Scrub, history, rescue
 from streams.erasure.stamps import is_erasing, safe_level_ms
 from streams.state.crdt.outcomes import changes_of
-from streams.state.partitions.manager import PartitionManager
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.manager import PartitionManager
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.records.previews import PREVIEW_OFFSET
 
 log = structlog.get_logger(__name__)

@@ -26,7 +26,7 @@ from streams.erasure.scrubbing import (
 )
 from streams.erasure.stamps import is_erasing, safe_level_ms
 from streams.state.crdt.entity import Entity
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.partitions.view import StateView
 from transport.aio.time_slices import in_time_slices
 

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from streams.erasure.scrubbing import Scrub, as_amendments
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 
 
 async def write_scrubs(owned: OwnedPartition, region: str, plans: Sequence[Scrub]) -> bool:

@@ -11,7 +11,7 @@ from schemas.errors import ConfigError
 from schemas.registry import Record, decode_event
 from streams import topics
 from streams.state.admin.accepted_offsets import Bounds, accepted_manifest, accepted_records
-from streams.state.partitions.manager import writer_name
+from streams.state.partitions.owning.manager import writer_name
 from streams.state.records.replication import read_origin
 from streams.state.snapshots.applied_records import find_divergence, from_headers
 from streams.state.snapshots.authors import Authors

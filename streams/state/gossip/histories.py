@@ -5,7 +5,7 @@ import structlog
 from schemas.errors import PeerRefusedError
 from schemas.log_trouble import HINT, LogForkedError
 from streams.state.gossip.routes import OriginPartition
-from streams.state.partitions.manager import PartitionManager
+from streams.state.partitions.owning.manager import PartitionManager
 from streams.state.snapshots.last_records import LastRecord
 from streams.topics import STATE
 

@@ -9,7 +9,7 @@ from streams.federation.directory import REGIONS_MAX
 from streams.federation.gaps import Gaps
 from streams.federation.io.membership import Membership
 from streams.state.gossip.routes import Kind, Offer, OriginPartition, Route
-from streams.state.partitions.manager import PartitionManager
+from streams.state.partitions.owning.manager import PartitionManager
 
 log = structlog.get_logger(__name__)
 

@@ -19,7 +19,7 @@ from streams.state.merged.records import (
     merged_record,
     merged_value,
 )
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.records.own_schemas import OwnSchemas
 from streams.state.snapshots.format import MergedNote
 from streams.topics import MERGED

@@ -62,7 +62,7 @@ from streams.state.merged.takeover import (
     prepare_topic,
 )
 from streams.state.partitions.lifecycle import Phase
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.format import MergedNote
 
 log = structlog.get_logger(__name__)

@@ -11,7 +11,7 @@ from streams.state.merged.output import Output
 from streams.state.merged.publisher import MergedPublisher, Publishing
 from streams.state.merged.rounds import Rounds
 from streams.state.merged.status import PublishingStatus
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.topics import STATE
 
 BEHIND_S: Final = 30.0  # from then on, a delay is trouble

@@ -9,7 +9,7 @@ from connectors.log import Log, TopicSpec
 from connectors.records import records_until
 from schemas.errors import LogUnavailableError, TopicMismatchError
 from streams.state.merged.records import version_of
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.format import MergedNote
 from streams.topics import APPLIED, MERGED
 

@@ -20,8 +20,8 @@ from streams.state.merged.entities import EntityOutput
 from streams.state.merged.publishers import Publishers
 from streams.state.merged.records import encode_value
 from streams.state.merged.status import PublishingStatus
-from streams.state.partitions.manager import PartitionManager
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.manager import PartitionManager
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.records.own_schemas import OwnSchemas
 from streams.topics import MERGED
 

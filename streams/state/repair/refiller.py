@@ -11,7 +11,7 @@ import structlog
 
 from streams.federation.gaps import Gaps
 from streams.state.crdt.partition import PartitionState
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.repair.parcels import Order
 from streams.state.repair.refill import (
     Checkpoint,

@@ -18,7 +18,7 @@ import structlog
 
 from schemas.errors import LinkError, MalformedMessageError
 from streams.federation.gaps import Gaps
-from streams.state.partitions.manager import PartitionManager
+from streams.state.partitions.owning.manager import PartitionManager
 from streams.state.repair.parcels import Order, Selection
 from streams.state.repair.planning import StateOffer, awaited_peers, plan
 from streams.state.repair.private import PrivateWrites

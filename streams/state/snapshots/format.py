@@ -18,7 +18,7 @@ key                 value
 ==================  ======================================================================
 
 The keys ``origin/#receipts/N`` belong to `snapshots.receipts`, ``origin/#detour/N`` to
-`partitions.detour`, ``origin/#table-...`` to `tables`, and ``preview/...`` to `snapshots.previews`.
+`appending.detour`, ``origin/#table-...`` to `tables`, and ``preview/...`` to `snapshots.previews`.
 
 Buckets may be newer than the manifest, so each has its own version vector.
 

@@ -23,7 +23,7 @@ from schemas.errors import (
 )
 from schemas.ids import Dot
 from schemas.tokens import join_many
-from streams.state.partitions.manager import PartitionManager
+from streams.state.partitions.owning.manager import PartitionManager
 from streams.state.writes.detour_wait import DetourWait
 from streams.state.writes.path import WritePath
 from streams.state.writes.requests import Failed, Outcomes, WriteRequest, WriteResult

@@ -27,7 +27,7 @@ from schemas.errors import (
 from schemas.ids import Dot
 from schemas.tokens import join_positions
 from streams.state.partitions.lifecycle import Phase, not_active
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.partitions.view import StateView
 from streams.state.writes.deciding import Decision
 from streams.state.writes.item import Write

@@ -13,8 +13,8 @@ from schemas.lifetimes import TTL
 from schemas.tokens import write_token
 from schemas.written_changes import Written
 from streams.state.crdt.field_types import member_text
-from streams.state.partitions.manager import PartitionManager
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.manager import PartitionManager
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.rules.steps import UNWRITTEN
 from streams.state.rules.trial import Trial
 from streams.state.writes.conditions import check_condition

@@ -20,8 +20,8 @@ from typing import Final
 from schemas.errors import DwcpError, NotYetError
 from streams.settings_keys import SettingPrefix
 from streams.state.partitions.detour_costs import has_notice
-from streams.state.partitions.manager import PartitionManager
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.manager import PartitionManager
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.writes.own_log import OwnLog
 from transport.aio.shared_question import SharedQuestion
 

@@ -12,9 +12,9 @@ from weakref import WeakKeyDictionary
 from connectors.log import NewRecord, Outcome
 from schemas.amendments import SWITCH
 from schemas.errors import DwcpError, LogError, NotYetError
-from streams.state.partitions.applier import CONSUMER_S
+from streams.state.partitions.applying.applier import CONSUMER_S
 from streams.state.partitions.context import PartitionContext
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.writes.claims import CONFLICTING, Claims, Mode, Name, claims_of
 from streams.state.writes.requests import Change
 from streams.topics import STATE

@@ -15,8 +15,8 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 
 from connectors.producer import StateProducer
-from streams.state.partitions.manager import PartitionManager
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.manager import PartitionManager
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.writes.appending import Appender, Part
 from streams.state.writes.claims import Mode, claims_of
 from streams.state.writes.deciding import Decider, Decision, owned_of

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final
 
 from schemas.errors import OutcomeUnknownError
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.writes.appending import Part
 from streams.state.writes.gathering import Gathering
 from streams.state.writes.item import Steps, Wait, Write

@@ -9,7 +9,7 @@ from aiohttp import web
 from connectors.urls import named_path
 from schemas.errors import InvalidChangeError, NodeError, PartitionNotHeldError
 from streams.consensus.views import Key
-from streams.state.partitions.manager import PartitionManager
+from streams.state.partitions.owning.manager import PartitionManager
 from streams.web.server.call import Call
 from streams.web.server.forwarding import Forwarder
 from streams.web.state.writing import StateWriter

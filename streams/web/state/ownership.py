@@ -22,7 +22,7 @@ from aiohttp import web
 from connectors.retries import Retries
 from schemas.errors import LogError, NodeError, WriterFencedError
 from streams.ownership.assignment import STATE, Owner
-from streams.state.partitions.manager import PartitionManager
+from streams.state.partitions.owning.manager import PartitionManager
 from streams.web.api.state_regions import OWNERSHIP
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind

@@ -10,7 +10,7 @@ from schemas.errors import InvalidChangeError
 from streams.state.live.plain_watches import PlainWatches
 from streams.state.live.positions import FROM, PositionExpiredError
 from streams.state.live.resumable import ResumableWatches
-from streams.state.partitions.manager import PartitionManager
+from streams.state.partitions.owning.manager import PartitionManager
 from streams.state.queries.filters import Filter
 from streams.state.queries.search import Search
 from streams.state.reads.freshness import Demands

@@ -145,7 +145,7 @@ GUARDS: Final = {
     ): GuardTest(_ROUNDS, "test_a_stuck_partition_is_not_committed_and_holds_up_no_other"),
     Mutant(
         "an offset that the consumer has skipped passes for a marker",
-        "streams.state.partitions.record_steps:next_step",
+        "streams.state.partitions.applying.record_steps:next_step",
         "position < record.offset",
         "position + 1 < record.offset",
     ): GuardTest(
@@ -294,7 +294,7 @@ GUARDS: Final = {
     ),
     Mutant(  # found in the real code
         "a manifest covers a dead letter under way",
-        "streams.state.partitions.snapshot_taker:SnapshotTaker.take",
+        "streams.state.partitions.owning.snapshot_taker:SnapshotTaker.take",
         "or self._has_pending_writes():",
         "or False:",
     ): GuardTest(
@@ -317,7 +317,7 @@ GUARDS: Final = {
     ),
     Mutant(
         "a restore forgets what the consumer left out",
-        "streams.state.partitions.partition:OwnedPartition.recover",
+        "streams.state.partitions.owning.partition:OwnedPartition.recover",
         "if self.positions[topic] < delivered[topic]:",
         "if False:",
     ): GuardTest(

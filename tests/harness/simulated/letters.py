@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from connectors.log import LogRecord
 from streams import topics
-from streams.state.partitions.manager import writer_name
+from streams.state.partitions.owning.manager import writer_name
 from streams.state.records.dead_letters import read_dead_letter
 from tests.harness.oracles.state import Ledger
 from tests.harness.simulated.violation import Violation

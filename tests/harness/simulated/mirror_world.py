@@ -37,7 +37,7 @@ _OTHER_FEATURES_TIMERS = (
     "streams.service_logs.io.upkeep.ROUND_S",
     "streams.state.agents.WATCH_S",
     "streams.state.gossip.exchange.REFRESH_S",
-    "streams.state.partitions.transaction_monitor.INTERVAL_S",
+    "streams.state.partitions.owning.transaction_monitor.INTERVAL_S",
 )
 
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from streams import topics
 from streams.links.io.outbound_settings import OutboundSettings
-from streams.state.partitions.manager import writer_name
+from streams.state.partitions.owning.manager import writer_name
 from tests.harness.simulated.logs import ShippedLog
 from tests.harness.simulated.region import Node, Region
 from tests.harness.simulated.watching import leave_alone

@@ -20,8 +20,8 @@ from streams.erasure.io.partitions import PartitionSweeper
 from streams.ownership.assignment import ERASES, REROUTES
 from streams.security.audit import read_acts
 from streams.state.crdt.entity_records import entity_record
-from streams.state.partitions.detour import Detour
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.appending.detour import Detour
+from streams.state.partitions.owning.partition import OwnedPartition
 from tests.harness.erasures import carried_out, erase, finished, request_erasure, run_erase
 from tests.harness.simulated.erasure_regions import (
     ANN,

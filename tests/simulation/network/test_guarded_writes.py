@@ -11,7 +11,7 @@ from schemas.errors import NodeError, OutcomeUnknownError
 from schemas.field_writes import add_to_field
 from streams import topics
 from streams.state.admin.offset_reset import accept
-from streams.state.partitions.log_writer import OwnLogWriter
+from streams.state.partitions.appending.log_writer import OwnLogWriter
 from streams.state.snapshots import receipts
 from streams.state.writes import posted
 from tests.harness.asking import increment

@@ -125,7 +125,7 @@ async def test_an_expired_entity_stays_compressed_until_a_heartbeat_restores_it(
         assert region.owner(partition).manager.view.store.get("h").is_compressed
         with monkeypatch.context() as patched:
             patched.delattr(CompressedEntity, "expand")
-            patched.setattr("streams.state.partitions.maintenance.COMPRESSION_STEPS", 0)
+            patched.setattr("streams.state.partitions.owning.maintenance.COMPRESSION_STEPS", 0)
             await region.move(partition, with_snapshot=True)
             await asyncio.sleep(2)
             owned = region.owner(partition).manager.active[partition]

@@ -12,7 +12,7 @@ from dwcp.client.dumps import complete_dump, restore_dump
 from dwcp.client.http import NodeAccess
 from schemas.errors import ConfigError, InvalidChangeError, NodeError, NotYetError
 from streams import topics
-from streams.state.partitions.amender import Amender
+from streams.state.partitions.appending.amender import Amender
 from tests.harness.growing import LATER_WRITE, RESIDENCY, WRITES, assert_expected
 from tests.harness.random_changes import any_change
 from tests.harness.simulated.nodes.seams import Timers

@@ -8,7 +8,7 @@ from typing import NamedTuple
 import pytest
 
 from streams import topics
-from streams.state.partitions.log_writer import OwnLogWriter
+from streams.state.partitions.appending.log_writer import OwnLogWriter
 from streams.state.writes import rounds
 from streams.state.writes.gathering import Gathering
 from streams.state.writes.path import WritePath

@@ -14,7 +14,7 @@ from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord, TopicSpec
 from dwcp.faust import App
 from streams.state.agents import _apply_all
-from streams.state.partitions import round_applier
+from streams.state.partitions.owning import round_applier
 from streams.worker.app import AgentMonitor
 from streams.worker.faust_driver import DELIVERIES_MAX, PromptTransport
 from tests.harness.kafka import unique_topic

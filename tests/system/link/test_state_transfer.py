@@ -9,7 +9,7 @@ import pytest
 from streams import topics
 from streams.federation.peers import EVICTED, Peer
 from streams.state.crdt.partition import BUCKET_COUNT
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.repair import packing, taker
 from streams.state.repair.planning import buckets_before
 from tests.harness.events import delete, put

@@ -19,7 +19,7 @@ from schemas.safe_text import safe_text
 from streams import topics
 from streams.links.status import ReceiverStatus
 from streams.state.gossip.timed_encoding import decode_timed, in_thread_if_large
-from streams.state.partitions.manager import PartitionManager
+from streams.state.partitions.owning.manager import PartitionManager
 from streams.state.records.replication import decode_batch
 from transport.session.events import Unit
 from transport.session.inbound import InboundSession

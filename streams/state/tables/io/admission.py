@@ -7,7 +7,7 @@ from typing import Final
 from connectors.timing import now_s
 from schemas.errors import NotYetError
 from streams.settings_keys import SettingPrefix
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.rows import row_type_of
 

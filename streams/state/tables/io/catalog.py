@@ -16,7 +16,7 @@ from schemas.framing import IdKind, SchemaName
 from schemas.partitioning import partition_of
 from schemas.writer_schemas import WriterSchema, is_same_encoding
 from streams.settings_keys import SettingPrefix
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.tables.formats import Shape
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.rows import Row, row_change, state_records

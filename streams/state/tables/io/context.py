@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 
 from connectors.supervisor import Fail
 from streams.settings_topic import SettingsView
-from streams.state.partitions.manager import PartitionManager
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.manager import PartitionManager
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.tables.erasures import Erasures
 from streams.state.tables.io.agent import LoadingAgent
 from streams.state.tables.io.letter_watch import LetterWatch

@@ -13,7 +13,7 @@ from schemas.errors import EventError
 from schemas.partitioning import key_space_of
 from schemas.registry import Record
 from schemas.state_records import changes_of
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.partition import TablePartition
 from streams.state.tables.rows import OLD_ROW, Row, row_change, row_type_of, state_records

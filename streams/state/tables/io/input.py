@@ -25,7 +25,7 @@ from schemas.errors import (
     WriterFencedError,
 )
 from schemas.safe_text import safe_text
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.records.dead_letters import Place
 from streams.state.tables.declarations import Table
 from streams.state.tables.erasures import Erased, InputRecord

@@ -15,7 +15,7 @@ from streams.state.crdt.entity import Entity
 from streams.state.merged.encrypted import in_parts
 from streams.state.merged.output import Contents, LeftOutError
 from streams.state.merged.records import document_text
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.format import MergedNote
 from streams.state.snapshots.store import TABLE_OUTPUT_NOTE
 from streams.state.tables.formats import Shape, check_same_records, read_key, write_key, write_value

@@ -22,7 +22,7 @@ from schemas.clocks import stamp_wall_ms
 from schemas.errors import ClockTooFarError, NotYetError
 from schemas.ids import Version
 from streams.state.partitions.lifecycle import Phase, not_active
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.store import TABLE_INPUT_NOTE
 from streams.state.tables.declarations import Envelope
 from streams.state.tables.erasures import Erased, InputRecord

@@ -12,7 +12,7 @@ from schemas.errors import LogError, WriterFencedError
 from schemas.partitioning import partition_of
 from streams.security.kafka_access import group_of
 from streams.state.merged.publishers import BEHIND_S, Publishers
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.tables.declarations import NO_ENVELOPE_WARNING, Table
 from streams.state.tables.io.catalog import ShapeCatalog
 from streams.state.tables.io.context import TableContext

@@ -34,7 +34,7 @@ _IN_SETS = (
     "mode.utils.queues.ThrowableQueue",
     "streams.links.io.outbound_settings.OutboundSettings",
     "streams.mirror.topics.topic.MirroredTopic",
-    "streams.state.partitions.partition.OwnedPartition",
+    "streams.state.partitions.owning.partition.OwnedPartition",
     "streams.state.repair.verifier.Asking",
     "streams.web.server.connection.Connection",
 )

@@ -34,8 +34,8 @@ from schemas.framing import framings
 from schemas.input_forms import form_of
 from schemas.registry import Record
 from streams import topics
+from streams.state.partitions.appending.oversized import append_or_dead_letter
 from streams.state.partitions.context import PartitionContext
-from streams.state.partitions.oversized import append_or_dead_letter
 from streams.state.records.conversion import (
     Rewriter,
     is_left_by_older,

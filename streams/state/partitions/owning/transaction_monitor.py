@@ -12,8 +12,8 @@ from schemas.errors import LogError
 from streams import topics
 from streams.monitoring.problems import OWN_KAFKA, Problem, ProblemKind, Severity
 from streams.security.kafka_access import group_of
-from streams.state.partitions.manager import writer_name
 from streams.state.partitions.open_transactions import HELD_BACK_S, PartitionWatch
+from streams.state.partitions.owning.manager import writer_name
 
 log = structlog.get_logger(__name__)
 

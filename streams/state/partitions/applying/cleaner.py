@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from streams.state.partitions.amender import Amender
+from streams.state.partitions.appending.amender import Amender
 from streams.state.partitions.core import PartitionCore
 from streams.state.partitions.lifecycle import Phase
 from transport.aio.time_slices import next_turn

@@ -4,10 +4,10 @@ from collections.abc import Mapping
 
 from connectors.errors import OpenTransactionError
 from schemas.log_trouble import LogTruncatedError
-from streams.state.partitions.amender import Amender
-from streams.state.partitions.applier import RecordApplier
+from streams.state.partitions.appending.amender import Amender
+from streams.state.partitions.appending.detour import Detour
+from streams.state.partitions.applying.applier import RecordApplier
 from streams.state.partitions.core import PartitionCore
-from streams.state.partitions.detour import Detour
 from streams.state.snapshots.format import ReviewNote
 from streams.topics import APPLIED, REPLICA, STATE
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from streams.state.crdt.outcomes import UnseenBeyond
 from streams.state.crdt.partition import PartitionState
-from streams.state.partitions.amender import Amender
+from streams.state.partitions.appending.amender import Amender
 from streams.state.partitions.progress import Progress
 from streams.state.rules.unseen import Watermark
 from streams.topics import REPLICA, STATE

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from connectors.log import LogRecord
 from connectors.supervisor import Fail, vital
-from streams.state.partitions.manager import PartitionManager
+from streams.state.partitions.owning.manager import PartitionManager
 from streams.worker.batch_delivery import (
     PORTION_BYTES,
     PORTION_RECORDS,

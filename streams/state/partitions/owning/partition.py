@@ -32,21 +32,21 @@ from schemas.registry import Record
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.merging import Buckets, merge_bucket
 from streams.state.crdt.partition import PartitionState, bucket_of
-from streams.state.partitions.amender import Amender
-from streams.state.partitions.appender import ReplicaAppender
-from streams.state.partitions.applier import RecordApplier
-from streams.state.partitions.cleaner import PartitionCleaner
+from streams.state.partitions.appending.amender import Amender
+from streams.state.partitions.appending.appender import ReplicaAppender
+from streams.state.partitions.appending.converter import Converter
+from streams.state.partitions.appending.detour_set import DetourSet
+from streams.state.partitions.appending.log_writer import OwnLogWriter
+from streams.state.partitions.applying.applier import RecordApplier
+from streams.state.partitions.applying.cleaner import PartitionCleaner
+from streams.state.partitions.applying.runs import RunApplier, RunCollaborators
 from streams.state.partitions.context import PartitionContext
-from streams.state.partitions.converter import Converter
 from streams.state.partitions.core import PartitionCore
-from streams.state.partitions.detour_set import DetourSet
 from streams.state.partitions.lifecycle import Lifecycle, Phase
-from streams.state.partitions.log_checks import LogChecks
-from streams.state.partitions.log_writer import OwnLogWriter
-from streams.state.partitions.notes import OwnerNotes
-from streams.state.partitions.recovery import RecoveryReplay
-from streams.state.partitions.runs import RunApplier, RunCollaborators
-from streams.state.partitions.snapshot_taker import SnapshotTaker
+from streams.state.partitions.owning.log_checks import LogChecks
+from streams.state.partitions.owning.notes import OwnerNotes
+from streams.state.partitions.owning.recovery import RecoveryReplay
+from streams.state.partitions.owning.snapshot_taker import SnapshotTaker
 from streams.state.records.pauses import Pause
 from streams.state.snapshots.loading import SnapshotLoad, load_snapshot
 from streams.state.snapshots.previews import PreviewKey

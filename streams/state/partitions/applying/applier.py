@@ -35,11 +35,11 @@ from schemas.errors import LogError
 from schemas.log_trouble import CorruptLogError, RetentionOverrunError
 from schemas.state_records import MARK
 from streams.state.crdt.partition import PartitionState
-from streams.state.partitions.amender import Amender
+from streams.state.partitions.appending.amender import Amender
+from streams.state.partitions.applying.record_steps import RecordStep, next_step
+from streams.state.partitions.applying.runs import RunApplier, consecutive
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.lifecycle import Lifecycle, Phase
-from streams.state.partitions.record_steps import RecordStep, next_step
-from streams.state.partitions.runs import RunApplier, consecutive
 from streams.topics import REPLICA, STATE
 
 log = structlog.get_logger(__name__)

@@ -22,8 +22,8 @@ from schemas.clocks import stamp_wall_ms
 from schemas.errors import EventError
 from streams.state.crdt.outcomes import Position, changes_of
 from streams.state.crdt.partition import PartitionState
+from streams.state.partitions.applying.write_reader import WriteReader
 from streams.state.partitions.context import PartitionContext
-from streams.state.partitions.write_reader import WriteReader
 from streams.state.records.replication import read_origin
 from streams.state.records.rerouting import RESENT_HEADER
 from streams.state.rules.overtaking import acts_anywhere

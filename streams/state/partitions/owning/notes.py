@@ -3,7 +3,7 @@
 from collections.abc import Collection, Sequence
 
 from connectors.log import NewRecord
-from streams.state.partitions.amender import Amender
+from streams.state.partitions.appending.amender import Amender
 from streams.state.partitions.core import PartitionCore
 from streams.state.snapshots.format import MergedNote
 

@@ -35,10 +35,10 @@ from schemas.safe_text import safe_text
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.outcomes import Outcome, Position, as_batch
 from streams.state.crdt.partition import PartitionState
+from streams.state.partitions.appending.oversized import append_or_dead_letter
+from streams.state.partitions.appending.previews import Previews
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.lifecycle import Lifecycle, Phase
-from streams.state.partitions.oversized import append_or_dead_letter
-from streams.state.partitions.previews import Previews
 from streams.state.records.conversion import original_offset
 from streams.state.records.dead_letters import Place
 from streams.state.records.previews import Reviewed, reviewed_end_of, reviewed_header

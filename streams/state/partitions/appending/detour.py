@@ -35,10 +35,10 @@ from schemas.log_trouble import RetentionOverrunError
 from schemas.partitioning import partition_of
 from schemas.safe_text import safe_text
 from streams.state.crdt.outcomes import as_batch, changes_of
+from streams.state.partitions.appending.detour_history import SeenEnds, lettered_changes, resent_end
+from streams.state.partitions.appending.oversized import append_or_dead_letter
 from streams.state.partitions.core import PartitionCore
-from streams.state.partitions.detour_history import SeenEnds, lettered_changes, resent_end
 from streams.state.partitions.lifecycle import Phase
-from streams.state.partitions.oversized import append_or_dead_letter
 from streams.state.records.dead_letters import Place
 from streams.state.records.rerouting import (
     DetourNote,

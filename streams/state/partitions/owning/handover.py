@@ -8,7 +8,7 @@ import structlog
 
 from streams.ownership.assignment import Confirm
 from streams.ownership.moves import Progress, Steps
-from streams.state.partitions.manager import PartitionManager, write_last_snapshot
+from streams.state.partitions.owning.manager import PartitionManager, write_last_snapshot
 
 log = structlog.get_logger(__name__)
 

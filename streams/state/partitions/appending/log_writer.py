@@ -3,9 +3,9 @@
 from collections.abc import Mapping, Sequence
 
 from connectors.log import NewRecord
-from streams.state.partitions.amender import Amender
+from streams.state.partitions.appending.amender import Amender
+from streams.state.partitions.appending.marker import Marker
 from streams.state.partitions.core import PartitionCore
-from streams.state.partitions.marker import Marker
 from streams.state.records.previews import reviewed_header
 from streams.topics import STATE
 

@@ -12,9 +12,9 @@ from connectors.log import PartitionOffsets, TopicPartition
 from schemas.errors import LogError
 from streams.state.crdt.partition import BUCKET_COUNT
 from streams.state.partitions.lifecycle import Phase
-from streams.state.partitions.manager import PartitionManager
-from streams.state.partitions.partition import OwnedPartition
-from streams.state.partitions.surplus import SurplusPartitions
+from streams.state.partitions.owning.manager import PartitionManager
+from streams.state.partitions.owning.partition import OwnedPartition
+from streams.state.partitions.owning.surplus import SurplusPartitions
 from streams.state.snapshots.applied_records import Observation
 from streams.topics import APPLIED, STATE
 

@@ -3,8 +3,8 @@
 from typing import Final
 
 from schemas.errors import NotYetError
+from streams.state.partitions.appending.detour import Decode, Detour
 from streams.state.partitions.core import PartitionCore
-from streams.state.partitions.detour import Decode, Detour
 from streams.topics import STATE
 
 SURPLUS_OWNER: Final = 0  # this partition's owner also follows the added ones

@@ -23,9 +23,9 @@ from schemas.registry import encode_event
 from schemas.state_records import changes_of
 from streams.settings_keys import SettingPrefix
 from streams.settings_topic import save_settings
-from streams.state.partitions.detour_set import SURPLUS_OWNER
-from streams.state.partitions.manager import PartitionManager
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.appending.detour_set import SURPLUS_OWNER
+from streams.state.partitions.owning.manager import PartitionManager
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.records.dead_letters import read_dead_letter
 from streams.state.records.schema_ids import read_original
 from streams.topics import DEADLETTER, STATE

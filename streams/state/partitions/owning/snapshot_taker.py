@@ -5,12 +5,12 @@ something has yet to be written: invariant 7 of `streams.state`.
 """
 
 from schemas.log_trouble import LogTroubleError
-from streams.state.partitions.amender import Amender
-from streams.state.partitions.applier import RecordApplier
+from streams.state.partitions.appending.amender import Amender
+from streams.state.partitions.appending.detour import Detour
+from streams.state.partitions.applying.applier import RecordApplier
 from streams.state.partitions.core import PartitionCore
-from streams.state.partitions.detour import Detour
 from streams.state.partitions.lifecycle import Phase
-from streams.state.partitions.log_checks import LogChecks
+from streams.state.partitions.owning.log_checks import LogChecks
 
 
 class SnapshotTaker:

@@ -46,12 +46,12 @@ from streams.state.crdt.coverage import Vector
 from streams.state.crdt.field_types import Merges
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.store import StateStore
+from streams.state.partitions.appending.detour import Detour
 from streams.state.partitions.context import PartitionContext
-from streams.state.partitions.detour import Detour
 from streams.state.partitions.lifecycle import Phase, not_active
 from streams.state.partitions.log_ends import LogEnds
-from streams.state.partitions.partition import OwnedPartition
-from streams.state.partitions.preloads import Preloads
+from streams.state.partitions.owning.partition import OwnedPartition
+from streams.state.partitions.owning.preloads import Preloads
 from streams.state.partitions.view import StateView
 from streams.state.records.dead_letter_writer import DeadLetterWriter
 from streams.state.records.schema_ids import SchemaIds

@@ -34,15 +34,15 @@ from streams import topics
 from streams.state.crdt.outcomes import Outcome, Position, Rejected
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.superseded import SupersededChange
-from streams.state.partitions.amender import Amender
-from streams.state.partitions.appender import ReplicaAppender
+from streams.state.partitions.appending.amender import Amender
+from streams.state.partitions.appending.appender import ReplicaAppender
+from streams.state.partitions.appending.converter import Converter
+from streams.state.partitions.appending.detour import Detour
+from streams.state.partitions.applying.hidden_records import HiddenRecords
+from streams.state.partitions.applying.witness import Witness
 from streams.state.partitions.context import PartitionContext
-from streams.state.partitions.converter import Converter
-from streams.state.partitions.detour import Detour
-from streams.state.partitions.hidden_records import HiddenRecords
 from streams.state.partitions.lifecycle import Lifecycle, Phase
 from streams.state.partitions.staleness import ages_ms
-from streams.state.partitions.witness import Witness
 from streams.state.records.conversion import kind_at_origin
 from streams.state.records.dead_letters import Place
 from streams.state.records.pauses import Pause

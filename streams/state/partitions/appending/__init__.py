@@ -1,0 +1,1 @@
+"""What an owner appends: amendments, converted and rerouted changes, marks, and replicas."""
