@@ -11,10 +11,12 @@ import click
 import pytest
 import yaml
 
+import dwcp
 from dwcp.cli import _COMMANDS, main
 from dwcp.config.region import load_config
 from tests.harness.markdown import code_lines, fenced, inline_code, invocations
 from tests.harness.reference.commands import all_commands
+from tests.harness.releases import PREVIOUS, VERSIONS
 from tests.harness.repository import ROOT, committed_files, name_of
 
 DOCUMENTS: Final = [path for path in committed_files() if path.suffix == ".md"]
@@ -170,6 +172,20 @@ def test_the_readme_links_every_page():
     pages = {name for name in NAMES if name.startswith("docs/")} - set(map(name_of, RELEASES))
 
     assert pages <= set(_LINK.findall((ROOT / "README.md").read_text()))
+
+
+def test_only_this_release_and_the_last_have_a_page():
+    assert {path.stem for path in RELEASES} == {VERSIONS[PREVIOUS], dwcp.__version__}
+    for index in ("docs/upgrading.md", "CHANGELOG.md"):
+        text = (ROOT / index).read_text()
+        assert [path for path in RELEASES if f"releases/{path.name})" not in text] == [], index
+
+
+def test_upgrading_gives_the_commit_of_every_release():
+    text = (ROOT / "docs/upgrading.md").read_text()
+    rows = re.findall(r"^\| ([\d.]+)[^|]*\| `(\w+)` \|", text, re.MULTILINE)
+
+    assert {commit: version for version, commit in rows} == VERSIONS
 
 
 @pytest.mark.parametrize("name", _COMMANDS)

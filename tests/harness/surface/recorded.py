@@ -12,7 +12,7 @@ from tests.harness.releases import FIRST
 
 FOLDER = Path(__file__).with_name("releases")
 OBSERVED_KINDS = ("json ", "metric ")
-# What the first release reported about mechanisms that are gone; see docs/releases/0.2.0.md.
+# What the first release reported about mechanisms that are gone.
 RETIRED = (
     *("choices", "dictionary_hits", "forgotten", "window_restarts", "zstd_levels", "zstd_units"),
     *("dictionaries", "evicted_by_peers", "documents", "is_holding"),

@@ -5,13 +5,12 @@ import shutil
 import pytest
 import yaml
 
-import dwcp
 from dwcp.deprecated.config import OLD_KEYS
 from tests.harness.operations import examples
-from tests.harness.releases import FIRST, RELEASES, VERSIONS, cached_release
+from tests.harness.releases import RELEASES, cached_release
 from tests.harness.repository import ROOT
 from tests.harness.surface.declared import declared_surface, go_surface
-from tests.harness.surface.recorded import OBSERVED_KINDS, RETIRED, load_surface
+from tests.harness.surface.recorded import OBSERVED_KINDS, load_surface
 from tests.harness.upgrade.recorded import released_answers
 
 
@@ -65,20 +64,8 @@ def test_the_requests_behind_a_release_s_answers_are_sent_unchanged(release):
             assert today[name] == examples.Example(name, **(entry or {})).request, name
 
 
-@pytest.mark.parametrize(
-    ("page", "names"), [("releases/0.2.0.md", RETIRED), ("reference/deprecated.md", OLD_KEYS)]
-)
+@pytest.mark.parametrize(("page", "names"), [("reference/deprecated.md", OLD_KEYS)])
 def test_the_manual_names_what_is_retired_or_deprecated(page, names):
     text = (ROOT / "docs" / page).read_text()
 
     assert [name for name in names if f"`{name}`" not in text] == []
-
-
-def test_each_release_has_a_page_that_the_procedure_and_the_changelog_link():
-    versions = {*VERSIONS.values(), dwcp.__version__} - {VERSIONS[FIRST]}
-    pages = {f"releases/{path.name}" for path in (ROOT / "docs" / "releases").iterdir()}
-
-    assert pages == {f"releases/{version}.md" for version in versions}
-    for index in ("docs/upgrading.md", "CHANGELOG.md"):
-        text = (ROOT / index).read_text()
-        assert [page for page in pages if f"{page})" not in text] == [], index
