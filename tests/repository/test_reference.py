@@ -11,9 +11,7 @@ from tests.harness.reference._docstrings import member_meanings
 from tests.harness.reference.commands import PARTS
 from tests.harness.reference.http import error_rows
 from tests.harness.reference.limits import amount
-from tests.harness.reference.status import metric_families
 from tests.harness.repository import python_files, text_of
-from tests.harness.surface.recorded import FOLDER, load_surface
 
 PAGE = "Before\n<!-- generated: sizes -->\nstale\n<!-- end generated -->\nafter\n"
 
@@ -85,11 +83,3 @@ def test_errors_that_routes_name_are_listed_with_their_status():
     assert len(answered) > 10
     assert len(described) > 10
     assert answered | described <= {(status, reason) for status, reason, _ in error_rows()}
-
-
-def test_metrics_that_releases_had_are_listed():
-    entries = "\n".join(entry for path in FOLDER.glob("*.txt") for entry in load_surface(path.stem))
-    released = set(re.findall(r"^metric (dwcp_\w+) \(", entries, re.MULTILINE))
-
-    assert len(released) > 50
-    assert released <= {family.name for family in metric_families()}

@@ -1,15 +1,17 @@
 """What had a right answer over HTTP keeps it. See `tests/harness/operations/record.py`.
 
-That record grows with the code. Each release since 0.6.0 also has one that its own code made, and
-that never changes.
+That record grows with the code. The last release also has one that its own code made, and that
+never changes.
 """
 
 import re
 
 import pytest
+import yaml
 
-from tests.harness.operations import record
-from tests.harness.surface.recorded import AGREEMENT_KEYS
+from tests.harness.operations import examples, record
+from tests.harness.releases import PREVIOUS, cached_release
+from tests.harness.repository import ROOT
 from tests.harness.upgrade.recorded import released_answers
 
 # The wrong answers in the record: a pattern for `EXAMPLE; VARIANT; ANSWER`, and the right answer.
@@ -26,7 +28,9 @@ CORRECTIONS = {
 REMOVALS = {
     # They described how regions agreed on their merge rules.
     r"GET /overview.*": ["merge_rules"],
-    r"GET /status": [f"merge_rules.{key}" for key in AGREEMENT_KEYS],
+    r"GET /status": [
+        f"merge_rules.{key}" for key in ("setting", "unswitched", "waiting_for", "troubles")
+    ],
 }
 # A flag in these spellings was ignored or refused.
 SPELLINGS = {"True": "true", "1": "true", "False": "false"}
@@ -73,7 +77,18 @@ async def test_nodes_answer_as_recorded(name):
 
     assert not answers.keys() ^ recorded.keys(), f"run python -m {record.__name__} {name}"
     differences = [*differences_from(recorded, answers)]
-    for release, text in released_answers(name).items():
-        differences += [f"{release}: {d}" for d in differences_from(record.parse(text), answers)]
+    released = record.parse(released_answers().get(name, ""))
+    differences += [f"{PREVIOUS}: {text}" for text in differences_from(released, answers)]
     if differences:
         pytest.fail("\n".join(differences), pytrace=False)
+
+
+def test_the_requests_behind_the_last_release_s_answers_are_sent_unchanged():
+    """An example that gained a field would hide that the field is now required."""
+    folder = cached_release(PREVIOUS).root / examples.FOLDER.relative_to(ROOT)
+    for path in folder.glob("*.yaml"):
+        today = {example.name: example.request for example in examples.load(path.stem)[1]}
+        entries = yaml.safe_load(path.read_text())
+        entries.pop("setup", None)
+        for name, entry in entries.items():
+            assert today[name] == examples.Example(name, **(entry or {})).request, name

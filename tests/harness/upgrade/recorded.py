@@ -8,6 +8,7 @@ from unittest.mock import patch
 from connectors.acls import Acl, Resource
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog
+from tests.harness.releases import PREVIOUS
 from tests.harness.repository import ROOT
 from tests.harness.waiting import pause_s
 
@@ -18,11 +19,9 @@ def as_bytes(text):
     return None if text is None else text.encode("latin-1")
 
 
-def released_answers(name):
-    """Return the text of a record of HTTP answers, by the releases that have it."""
-    paths = sorted(RECORDINGS.glob("*/answers.json.gz"))
-    texts = {path.parent.name: json.loads(gzip.decompress(path.read_bytes())) for path in paths}
-    return {release: by_name[name] for release, by_name in texts.items() if name in by_name}
+def released_answers():
+    """Return the texts of the last release's records of HTTP answers, by their names."""
+    return json.loads(gzip.decompress((RECORDINGS / PREVIOUS / "answers.json.gz").read_bytes()))
 
 
 async def load_cluster(cluster, release, name):

@@ -28,7 +28,6 @@ from streams.topics import TopicSettings, topic_specs
 from tests.harness.mirror_run import IDENTITY, MirrorRun, two_clusters
 from tests.harness.polling import eventually
 from tests.harness.releases import PREVIOUS, cached_release
-from tests.harness.surface.observed import GETS
 
 __all__ = ["two_clusters"]
 pytestmark = pytest.mark.timeout(400)
@@ -36,6 +35,15 @@ pytestmark = pytest.mark.timeout(400)
 MIRRORED = ("orders", "orders-eu", "C_orders", "orders.internal", "pay.in", "payXin")
 SKIPPED = ("orders-test1", "B_orders", "C_B_orders", "__orders", "mm2-orders_internal", "pay.in2")
 MIRROR_RUN_TOPICS = {"dwcp.audit", "dwcp.mirror", "dwcp.region", "dwcp.settings"}
+OTHER_ROUTES = (
+    *("/status", "/ready", "/ready?sources=true", "/links", "/links/shape", "/baselines"),
+    *("/config", "/stats", "/overview", "/events", "/audit", "/moves", "/placements"),
+    *("/state", "/state/vm", "/entities", "/answers/state/vm", "/watch", "/metrics"),
+    *("/deadletters", "/deadletters/0", "/tables", "/tables/left-out?topic=stock", "/failovers"),
+    *("/federation", "/federation/metrics", "/federation/sync/vm", "/forecasts"),
+    *("/kv/jobs/next", "/kv?prefix=jobs/", "/consensus"),
+    *("/logs", "/logs/raft", "/logs/raft/regions"),
+)
 NOT_IMPORTED = (
     *("streams.state", "streams.move", "streams.placement"),
     *("streams.links.io", "streams.consensus.agent", "streams.forecast.agent", "transport.session"),
@@ -307,7 +315,7 @@ def forget_state(kafka):
 def offered(run):
     """Return the status codes, JSON keys and metrics of the routes outside the mirror."""
     entries = set()
-    for path in (*(path for path in GETS if "/mirror" not in path), "/watch", "/metrics"):
+    for path in OTHER_ROUTES:
         status, text = run.ask(path)
         entries.add(f"{path}: {status}")
         if path == "/metrics":

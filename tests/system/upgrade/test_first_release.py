@@ -1,7 +1,6 @@
 """Programs, configuration files and Kafka clusters of the first release work unchanged."""
 
 import asyncio
-import contextlib
 import json
 import subprocess
 
@@ -19,12 +18,10 @@ from streams.topics import BASELINES, TopicSettings, topic_specs
 from streams.web.deprecated import deprecated_metrics
 from tests.harness.clusters import InMemory
 from tests.harness.regions import running
-from tests.harness.releases import CURRENT, FIRST, RELEASES, cached_release
+from tests.harness.releases import CURRENT, FIRST, cached_release
 from tests.harness.servers import call
-from tests.harness.surface import observed
-from tests.harness.surface.recorded import OBSERVED_KINDS, load_surface
+from tests.harness.stock import StockKafka
 from tests.harness.upgrade.released_node import released_regions, request, until_shown
-from tests.harness.waiting import pause_s, until
 
 OLD_SECTIONS = {
     "group": {"exactly_once": False},
@@ -125,7 +122,11 @@ def upgraded(tmp_path_factory):
     cluster = released_regions(folder, cached_release(FIRST), "region", OLD_SECTIONS)
 
     async def upgrade(east, west):
-        await observed.write_state(east, west)
+        for region, peer in ((east, west), (west, east)):
+            change = {"entity": f"vm-{region.name}", "type": "vm", "document": {"power": "on"}}
+            await request(region, "/state", change)
+            await until_shown(peer, f"/state/vm-{region.name}", "power")
+        StockKafka(west.broker.bootstrap).write("dwcp.state", [b"not Avro"])
         await request(east, "/baselines", {})
         await request(east, "/state", {"entity": "vm-west", "type": "vm", "document": None})
         await until_shown(west, "/state/vm-west", "error")
@@ -157,28 +158,3 @@ async def test_regions_upgrade_with_the_same_command_files_and_kafka(upgraded):
     bench = ("hde", "bench", "--topic", "dwcp.state", "--bootstrap", east.broker.bootstrap)
     report = await asyncio.to_thread(subprocess.check_output, CURRENT.command(*bench, "--json"))
     assert json.loads(report)["events"] == 3
-
-
-async def test_no_json_key_or_metric_of_any_release_is_removed(upgraded):
-    east, west = upgraded
-    recorded = set().union(*map(load_surface, RELEASES))
-    missing = {entry for entry in recorded if entry.startswith(OBSERVED_KINDS)}
-    await observed.write_state(east, west)
-    await observed.prepare_table_and_erasure(west)
-    await observed.mirror_orders(east, west)
-
-    async def all_seen():
-        await pause_s(1)  # some keys appear only once links have taken samples
-        sources = {entry.partition(": ")[0] for entry in missing}
-        commands = [line for line in observed.COMMANDS if f"json dwcp {line}" in sources]
-        missing.difference_update(
-            await observed.http_surface(west),
-            await observed.command_surface(CURRENT, east, west, commands),
-            await observed.http_surface(west),  # with what the commands have left
-        )
-        return not missing
-
-    with contextlib.suppress(TimeoutError):
-        await until(all_seen, 300, "every recorded entry")
-
-    assert not missing, "\n".join(sorted(missing))

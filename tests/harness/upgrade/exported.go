@@ -44,7 +44,7 @@ func printFile(path string) {
 		}
 		return true
 	})
-	prefix := "go " + file.Name.Name + "."
+	prefix := file.Name.Name + "."
 	ast.Inspect(file, func(node ast.Node) bool {
 		switch node := node.(type) {
 		case *ast.FuncDecl:
