@@ -8,6 +8,7 @@ them there, or their copy in `us-east`. With DWCP, each change runs the commands
 a sync for each batch (`offset.lag.max=0`); it has `SETTLE_S` for that once the consumer has ended.
 
 The age of a synced offset (see `offset_ages`) is measured before the home is lost.
+DWCP's link has a delay of 25 ms each way, and MirrorMaker has none.
 """
 
 import argparse

@@ -23,7 +23,7 @@ guest-root  an ext4 of 2 GiB with the files of Debian's base system and a kernel
 is also run with blocks as small as pages. Without `--compress` it sends every zero of an empty
 image, so it runs that way only up to 512 MiB. Above 16 GiB, only `dwcp move --skip-holes` runs,
 because the others take minutes.
-All rivals use the machine's own congestion control.
+All rivals use the machine's own congestion control. It needs rsync and QEMU.
 """
 
 import argparse

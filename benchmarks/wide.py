@@ -10,6 +10,9 @@ partition has a record that was written after the kill.
 `DWCP` is a linked node in each region, `DWCP run` is `dwcp mirror run` on the file of `MM2`.
 `DWCP run, no transactions` writes at least once, as MirrorMaker does. At the end a stock consumer
 compares every record.
+
+MirrorMaker has 16 KiB batches here, because it allocates one for each partition. The run is too
+short to fill DWCP's offset maps, which add up to 55 KB per partition.
 """
 
 import argparse

@@ -5,15 +5,18 @@
     python -m benchmarks.mm2 aims FILE... [--json]
 
 They take turns in one run, from Kafka of region `a` into Kafka of region `b`. Every copy is
-compared with its source. The exit code is 1 if a turn failed or a copy is wrong.
+compared with its source. The exit code is 1 if a turn failed or a copy is wrong. Discard a turn with
+a high `others_cores`, the CPU of unrelated processes. --json prints MirrorMaker's settings.
 
 shapes: no WAN; warm replicators copy a backlog of each batch shape as fast as it goes. What counts
 is the middle of the copying. Without --only, the linked nodes and MirrorMaker's exactly-once mode
 copy only the shape `default`. `stored_percent` is the copy's size on disk, beside its source's.
 With --only "DWCP state", linked nodes also carry 150 changes a second, whose delay is `p99_ms`.
+A GB means uncompressed values. MirrorMaker has its defaults here, except for 512 KiB batches, 50 ms
+of linger and the source's codec. Rates vary widely, because the kernel may flush a turn's writes.
 
 wan: the same for the shape `default` over the emulated WAN: 100 Mbit/s, 100 ms, 0.1 % loss. What
-counts is all from the first bytes on the line.
+counts is all from the first bytes on the line. It needs iproute2.
 
 live: region `b` is behind the emulated WAN: 20 Mbit/s, 100 ms, 0.1 % loss each way. JSON documents
 come at a steady rate, compressed with zstd. The delay runs from `produce()` to a consumer of
