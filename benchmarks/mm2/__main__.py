@@ -5,8 +5,8 @@
     python -m benchmarks.mm2 aims FILE... [--json]
 
 They take turns in one run, from Kafka of region `a` into Kafka of region `b`. Every copy is
-compared with its source. The exit code is 1 if a turn failed or a copy is wrong. Discard a turn with
-a high `others_cores`, the CPU of unrelated processes. --json prints MirrorMaker's settings.
+compared with its source. The exit code is 1 if a turn failed or a copy is wrong. Discard a turn
+with a high `others_cores`, the CPU of unrelated processes. --json prints MirrorMaker's settings.
 
 shapes: no WAN; warm replicators copy a backlog of each batch shape as fast as it goes. What counts
 is the middle of the copying. Without --only, the linked nodes and MirrorMaker's exactly-once mode

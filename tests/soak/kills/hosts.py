@@ -33,11 +33,12 @@ from tests.soak.kills.outages import table
 def main(*, hosts, kill, is_table, rows, entities, hold_s, lease_s, folder, as_json):  # noqa: PLR0913
     """Restart two nodes and three brokers in turn, under a fleet behind nginx.
 
-    With --table or --row, measure instead how long clients wait when one machine is lost. The victim
-    is the node that leads the keys, or the broker that coordinates the nodes' group. Clients call
-    every 2 to 4 s, and at the moment of the signal. The rival, librdkafka, commits transactions
-    with a socket timeout of 3 s. The exit code is 1 after a lost or duplicated write, a wrong
-    expiry, a lease that one machine has cost, or a wait above the printed bound.
+    With --table or --row, measure instead how long clients wait when one machine is lost.
+
+    The victim is the node that leads the keys, or the broker that coordinates the nodes' group.
+    Clients call every 2 to 4 s, and at the moment of the signal. The rival, librdkafka, commits
+    transactions with a socket timeout of 3 s. The exit code is 1 after a lost or duplicated write,
+    a wrong expiry, a lease that one machine has cost, or a wait above the printed bound.
     """
     logging.getLogger("aiokafka").setLevel(
         logging.CRITICAL
