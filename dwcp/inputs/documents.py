@@ -69,7 +69,7 @@ class EntityDocument:
     """The line's `ttl_s` is null. Without that key, the entity keeps its lifetime."""
 
 
-def read_jsonl(source: str | os.PathLike[str] | Iterable[str | bytes]) -> Iterator[EntityDocument]:
+def read_jsonl(source: str | os.PathLike[str] | Iterable[str]) -> Iterator[EntityDocument]:
     """Read changes line by line, in the order of the source, holding one line at a time.
 
     Args:
@@ -84,8 +84,7 @@ def read_jsonl(source: str | os.PathLike[str] | Iterable[str | bytes]) -> Iterat
     """
     lines = _file_lines(os.fspath(source)) if isinstance(source, str | os.PathLike) else source
     blank_chars = 0
-    for line_number, given in enumerate(lines, 1):
-        line = given.decode("utf-8-sig", "surrogateescape") if isinstance(given, bytes) else given
+    for line_number, line in enumerate(lines, 1):
         if line and not line.isspace():
             blank_chars = 0
             yield _change_of(line, line_number)

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from schemas.text.decoding import TextError
+from schemas.text.decoding import TextError, decode_head
 from schemas.text.strict_json import check_size
 
 FORMATS: Final = "CSV with the columns bw_mbps and t_s, or the output of `iperf3 --json`"
@@ -18,7 +18,6 @@ FORMATS: Final = "CSV with the columns bw_mbps and t_s, or the output of `iperf3
 # iperf3 puts its warnings between the documents.
 _BETWEEN: Final = re.compile(r"(?:\s++|(?:iperf3|warning):.*+)*+", re.IGNORECASE)
 _OBJECT: Final = re.compile(r'(\[\s*)?\{\s*"')
-_HEAD_BYTES: Final = 4_096
 _STUB_SHARE: Final = 0.5  # a test's last interval may last a millisecond, at any rate
 
 Json = Mapping[str, Any]
@@ -36,7 +35,7 @@ class Observation(NamedTuple):
 
 def begins_like_json(data: bytes) -> bool:
     """Tell whether a file, in any encoding, is for `read_iperf`."""
-    head = data[:_HEAD_BYTES].replace(b"\0", b"").decode("ascii", errors="ignore")
+    head = decode_head(data)
     return _OBJECT.match(head, _next_document(head, 0)) is not None
 
 

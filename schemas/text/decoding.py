@@ -2,22 +2,17 @@
 
 import codecs
 import io
+import json
 import re
 from collections.abc import Iterator
 from typing import Any, Final
 
 LINE_CHARS_MAX: Final = 32 << 20
 
+_HEAD_BYTES: Final = 4_096
 _NOT_TEXT: Final = re.compile(r"[\x00\ud800-\udfff]")
-_BOM: Final = "\ufeff"
+_BOM: Final = "\ufeff"  # also begins a line, where files were concatenated
 _DOS_END: Final = "\x1a"
-# Without a byte-order mark, the zero bytes of the first characters give the encoding away.
-_BY_ZEROS: Final = {
-    (False, True, False, True): "utf-16-le",
-    (True, False, True, False): "utf-16-be",
-    (False, True, True, True): "utf-32-le",
-    (True, True, True, False): "utf-32-be",
-}
 
 
 class TextError(ValueError):
@@ -57,6 +52,11 @@ def decode(data: bytes) -> str:
     return _checked(reader.read(), 1, reader.encoding).replace(f"\n{_BOM}", "\n")
 
 
+def decode_head(data: bytes) -> str:
+    """Return a file's beginning without what is no text, to tell its format by."""
+    return data[:_HEAD_BYTES].decode(json.detect_encoding(data), errors="ignore")
+
+
 def decode_lines(stream: io.BufferedIOBase, chars_max: int = LINE_CHARS_MAX) -> Iterator[str]:
     """Yield a stream's lines as they arrive, with Unix line ends; raises `TextError`."""
     reader = _text_reader(stream)
@@ -68,16 +68,7 @@ def decode_lines(stream: io.BufferedIOBase, chars_max: int = LINE_CHARS_MAX) -> 
 
 def _text_reader(stream: io.BufferedIOBase) -> io.TextIOWrapper:
     head, whole = peek(stream)
-    if head in (b"PK\x03\x04", b"\xd0\xcf\x11\xe0"):
-        raise TextError(1, "this is a workbook or ZIP archive; save or extract it as text")
-    if head in (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE):
-        encoding = "utf-32"
-    elif head[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE):
-        encoding = "utf-16"
-    else:
-        zeros: Any = tuple(byte == 0 for byte in head)
-        encoding = _BY_ZEROS.get(zeros, "utf-8")
-    return io.TextIOWrapper(whole, encoding, errors="dwcp.mark")
+    return io.TextIOWrapper(whole, json.detect_encoding(head), errors="dwcp.mark")
 
 
 def _mark(error: Any) -> tuple[str, int]:
@@ -92,6 +83,7 @@ def _checked(text: str, first_line: int, encoding: str) -> str:
     if ("\0" in text or not text.isascii()) and (bad := _NOT_TEXT.search(text)):
         line = first_line + text.count("\n", 0, bad.start())
         if bad[0] == "\0":
-            raise TextError(line, "a NUL character; remove it, or give a text file")
-        raise TextError(line, f"not {encoding.upper()} text; save the file as UTF-8")
+            raise TextError(line, "a NUL character; give text, not a workbook or an archive")
+        name = encoding.removesuffix("-sig").upper()
+        raise TextError(line, f"not {name} text; save the file as UTF-8")
     return text.lstrip(_BOM).removesuffix(_DOS_END)

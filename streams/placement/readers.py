@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from schemas.errors import TaskGraphError
-from schemas.text.decoding import TextError, decode
+from schemas.text.decoding import TextError, decode, decode_head
 from schemas.text.strict_json import parse_json
 from streams.placement.avro_graphs import AVRO_MAGIC, avro_record
 from streams.placement.edge_lists import from_edges
@@ -22,7 +22,6 @@ _FORMATS: Final = (
     f"a TaskGraph in JSON or Avro, a WfCommons workflow ({VERSIONS}), a METIS file, "
     "or lines of `from to [bytes]`"
 )
-_HEAD_BYTES: Final = 2_048
 _OTHER_TEXTS: Final = {
     "XML, such as GraphML or DAX": r"\A\s*<[?!\w]",
     "Graphviz DOT": r"^ *(strict +)?(di)?graph\b.*\s*\{",
@@ -30,9 +29,7 @@ _OTHER_TEXTS: Final = {
     "Mermaid": r"^(graph|flowchart) +(TD|TB|BT|LR|RL)\b",
     "YAML": r"^(---|\w+:) *\r?$",
 }
-
-# In any encoding: byte-order marks and the zero bytes of wide characters are passed over.
-_JSON_START: Final = re.compile(rb'[\s\0\xef\xbb\xbf\xfe\xff]*+(\{|// |/\*|\[[\s\0]*+[\[{"])')
+_JSON_START: Final = re.compile(r'\s*+(\{|// |/\*|\[\s*+[\[{"])')
 
 
 def read_graph(data: bytes, name: str = "") -> TaskGraph:
@@ -61,7 +58,7 @@ def read_graph(data: bytes, name: str = "") -> TaskGraph:
 
 def is_json(data: bytes) -> bool:
     """Tell whether a file or record begins like JSON."""
-    return _JSON_START.match(data) is not None
+    return _JSON_START.match(decode_head(data)) is not None
 
 
 def from_record(record: Mapping[str, Any]) -> TaskGraph:
@@ -146,7 +143,7 @@ def _other_json_error(document: Any, name: str) -> TaskGraphError:
 
 def _format_hint(data: bytes) -> str:
     """Name the format of a text that could not be read, if it is a known one."""
-    head = data[:_HEAD_BYTES].replace(b"\0", b"").decode("ascii", errors="ignore")
+    head = decode_head(data)
     for kind, pattern in _OTHER_TEXTS.items():
         if re.search(pattern, head, re.MULTILINE):
             return f". This looks like {kind}; give {_FORMATS}"

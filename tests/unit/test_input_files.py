@@ -100,7 +100,7 @@ def test_properties_follow_java_s_syntax(saved):
         (read_traces, "link,t_s,bw_mbps\na,1,2\na,2,2\nb,1,3\n", "line 4: t_s starts again"),
         (read_traces, "trace_id,t_s,bw_mbps\na,1,2\n,2,2\n", "line 3: only some rows"),
         (read_traces, b"trace_id,t_s,bw_mbps\nz\xfcrich,1,2\n", "line 2: not UTF-8"),
-        (read_traces, b"PK\x03\x04", "workbook"),
+        (read_traces, b"PK\x03\x04\x14\x00", "workbook"),
         (read_traces, gzip.compress(b"t_s,bw_mbps\n", mtime=0)[:-9], "is truncated"),
         (edges, "Our services\napi,cache,1\napi,queue,2\n", "line 1: this looks like a title"),
         (edges, "# note\napi,cache,1\nTotal,,1\n", "line 3: an edge needs two tasks"),
