@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from typing import IO, Any
+from typing import Any
 
 import click
 from rich.table import Table
@@ -10,7 +10,9 @@ from rich.table import Table
 from dwcp.cli.client import access_options, asks_node, url_option
 from dwcp.cli.output import console, emit_json, reports_errors
 from dwcp.client.http import NodeAccess, get_lines
-from schemas.errors import ConfigError
+from dwcp.inputs.files import open_unpacked, reading
+from schemas.text.decoding import TextError, decode_lines
+from schemas.text.strict_json import parse_json
 
 
 @click.group(
@@ -61,18 +63,19 @@ def export(url: str, access: NodeAccess) -> None:
 
 
 @audit.command()
-@click.argument("file", type=click.File(), required=False)
+@click.argument("path", metavar="[FILE]", required=False)
 @click.option("--head", default="", help="Hash from an earlier `verify`; the log must contain it.")
 @asks_node
-def verify(file: IO[str] | None, head: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
+def verify(path: str | None, head: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
     """Check the region's audit log, or an export, for tampering.
 
     Keep the printed hash out of reach of this cluster's administrators, and pass it as --head next
-    time. Only that detects a truncated or fully rewritten log.
+    time. Only that detects a truncated or fully rewritten log. Keep an export as it was printed:
+    a tool that rewrites numbers, such as jq, changes its records.
     """
     from streams.security.audit import verify as verify_acts  # noqa: PLC0415 - `dwcp --help` stays fast
 
-    acts = asyncio.run(_read(url, access)) if file is None else _lines(file)
+    acts = asyncio.run(_read(url, access)) if path is None else _read_export(path)
     last = verify_acts(acts, head)
     if as_json:
         emit_json({"ok": True, "count": len(acts), "head": last})
@@ -84,17 +87,21 @@ async def _read(url: str, access: NodeAccess) -> list[dict[str, Any]]:
     return [act async for act in get_lines(url, "/audit", {}, access)]
 
 
-def _lines(file: IO[str]) -> list[dict[str, Any]]:
+def _read_export(path: str) -> list[dict[str, Any]]:
+    with reading("FILE", path), open_unpacked(path) as stream:
+        lines = enumerate(decode_lines(stream), 1)
+        acts = [_act_of(line.rstrip(), number) for number, line in lines if line.strip()]
+        if not acts:
+            raise TextError(None, "it holds no record: check that the export has succeeded")
+    return acts
+
+
+def _act_of(line: str, line_number: int) -> dict[str, Any]:
+    remedy = "give the output of `dwcp audit export`, with one JSON object on each line"
     try:
-        found = [json.loads(line) for line in file]
-    except ValueError as error:
-        raise ConfigError(
-            "FILE", file.name, f"expected the output of `dwcp audit export` ({error})"
-        ) from error
-    if not all(isinstance(act, dict) for act in found):
-        raise ConfigError(
-            "FILE",
-            file.name,
-            "expected the output of `dwcp audit export`: one JSON object per line",
-        )
-    return found
+        act = parse_json(line)
+    except TextError as error:
+        raise TextError(line_number, f"{error.cause}; {remedy}") from error
+    if not isinstance(act, dict):
+        raise TextError(line_number, f"not a record; {remedy}")
+    return act

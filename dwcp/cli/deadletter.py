@@ -12,8 +12,8 @@ from rich.table import Table
 from dwcp.cli.kafka_option import kafka_options
 from dwcp.cli.literal import styled, value_text, visible
 from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
-from schemas.errors import EventError, InvalidChangeError
-from schemas.text.decoding import TextError, decode
+from dwcp.inputs.files import read_text
+from schemas.errors import ConfigError, EventError, InvalidChangeError
 
 if TYPE_CHECKING:
     from connectors.log import Log
@@ -131,9 +131,9 @@ def replay(
 
 def _read_schema(path: Path, option: str = "--schema") -> str:
     try:
-        return decode(path.read_bytes())
-    except TextError as error:
-        raise click.UsageError(f"{option} {path}: {error}") from error
+        return read_text(option, path)
+    except ConfigError as error:
+        raise click.UsageError(str(error)) from error
 
 
 def _avro_schema(text: str | None, option: str) -> "WriterSchema | None":

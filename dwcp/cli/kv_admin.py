@@ -1,9 +1,8 @@
 """`dwcp kv locks` and `dwcp kv load`."""
 
 import asyncio
-import io
 import sys
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 import click
 from rich.progress import Progress
@@ -13,6 +12,7 @@ from dwcp.cli.client import asks_node
 from dwcp.cli.literal import visible
 from dwcp.cli.output import FAILED, check_option, console, emit_json, progress_console
 from dwcp.client.http import NodeAccess
+from dwcp.inputs.files import open_unpacked
 from schemas.errors import ConfigError, DwcpError
 from schemas.text.decoding import TextError
 
@@ -144,8 +144,8 @@ def load(path: str, url: str, access: NodeAccess, *, dry_run: bool, as_json: boo
     from dwcp.client import key_admin, key_dump  # noqa: PLC0415 - `dwcp --help` stays fast
 
     try:
-        with click.open_file(path, "rb") as stream:
-            keys = key_dump.read_dump(cast("io.BufferedIOBase", stream))
+        with open_unpacked(path) as stream:
+            keys = key_dump.read_dump(stream)
     except TextError as error:
         raise ConfigError("DUMP", path, f"{error}. Nothing was loaded") from error
     if not keys:

@@ -2,13 +2,17 @@
 
 import asyncio
 import copy
+import gzip
+import json
 import time
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
 from connectors.log import NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
+from dwcp.cli import main
 from streams import topics
 from streams.security.audit import Act, AuditError, hash_of, read_acts, verify, write_act
 from streams.topics import TopicSettings, topic_specs
@@ -49,6 +53,58 @@ async def test_a_changed_log_is_found(change: Any, text: str) -> None:
 
     with pytest.raises(AuditError, match=text):
         verify(acts, head)
+
+
+def exported(acts: list[Act]) -> str:
+    return "".join(f"{json.dumps(act)}\n" for act in acts)
+
+
+def verify_export(content: bytes) -> tuple[int, dict[str, Any]]:
+    result = CliRunner().invoke(main, ["audit", "verify", "-", "--json"], content)
+    return result.exit_code, json.loads(result.stdout)
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        lambda text: gzip.compress(text.encode()),
+        lambda text: f"{text}\n".encode(),
+        lambda text: text.replace("\n", "\r\n").encode("utf-16"),
+    ],
+    ids=["gzip", "blank last line", "PowerShell"],
+)
+async def test_an_export_is_verified_however_it_was_saved(saved: Any) -> None:
+    _, acts = await written(3)
+
+    answer = verify_export(saved(exported(acts)))
+
+    assert answer == (0, {"ok": True, "count": 3, "head": hash_of(acts[2])})
+
+
+@pytest.mark.parametrize(
+    ("last_line", "cause"),
+    [
+        (b'{"number": 4, "wh', "not JSON"),
+        (b"[]", "not a record"),
+        (b'{"number": 4, "time": NaN}', "JSON has finite"),
+        (b'"\xe9"', "not UTF-8"),
+    ],
+)
+async def test_a_wrong_line_of_an_export_is_named(last_line: bytes, cause: str) -> None:
+    _, acts = await written(3)
+
+    code, answer = verify_export(exported(acts).encode() + b"\n" + last_line)
+
+    assert code == 3
+    assert f"line 5: {cause}" in answer["error"]["message"]
+
+
+@pytest.mark.parametrize("content", [b"", b"\n"])
+def test_an_empty_export_proves_nothing(content: bytes) -> None:
+    code, answer = verify_export(content)
+
+    assert code == 3
+    assert "no record" in answer["error"]["message"]
 
 
 async def test_a_record_that_somebody_else_wrote_is_found() -> None:

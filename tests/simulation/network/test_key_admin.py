@@ -1,6 +1,7 @@
 """`dwcp kv locks` and `dwcp kv load`, at a group's leader and at another node."""
 
 import asyncio
+import gzip
 import io
 import json
 
@@ -160,6 +161,15 @@ async def test_a_load_needs_no_leader_that_can_list_keys(nodes, monkeypatch):
 
     assert await load(nodes[0], {"jobs/a": 1}) == LoadReport(loaded=1)
     assert await load(nodes[1], {"jobs/a": 1, "jobs/b": 2}) == LoadReport(loaded=1, equal=1)
+
+
+async def test_a_dump_may_be_gzip(nodes, tmp_path):
+    path = tmp_path / "keys.jsonl.gz"
+    path.write_bytes(gzip.compress(dump_of({"jobs/a": "ä"}).encode()))
+
+    code, _ = await kv(nodes[1], "load", str(path))
+
+    assert (code, await stored(nodes[1])) == (0, {"jobs/a": "ä"})
 
 
 async def test_a_failed_dump_fails_the_load_behind_it(nodes):
