@@ -1,14 +1,25 @@
-"""Earlier releases, unpacked from git history and run with today's interpreter and packages."""
+"""Earlier releases, unpacked from git history and run with today's interpreter.
+
+A release uses today's packages, except those that its `pyproject.toml` does not allow.
+"""
 
 import fcntl
+import functools
+import hashlib
 import io
+import json
 import os
 import subprocess
 import sys
 import tarfile
 import tempfile
+import tomllib
 from dataclasses import dataclass
+from importlib.metadata import distributions
 from pathlib import Path
+
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 from connectors.embedded.host import cache_folder
 from tests.harness.repository import ROOT
@@ -47,7 +58,10 @@ class Release:
     @property
     def env(self):
         """An environment in which Python and its children import this release, in any folder."""
-        path = os.pathsep.join([str(self.root), str(self.root / "clients" / "python")])
+        folders = [self.root, self.root / "clients" / "python"]
+        if unmet := _unmet_requirements(self.root):
+            folders.append(_cached_packages(unmet))
+        path = os.pathsep.join(map(str, folders))
         return {**os.environ, "PYTHONPATH": path, "PYTHONSAFEPATH": "1"}
 
     @property
@@ -79,11 +93,53 @@ def unpack_release(commit, parent):
 def cached_release(commit):
     """Return a release that tests share with its bytecode, and therefore must not edit."""
     assert commit in RELEASES, "the name of a branch would go stale"
+    return Release(_cached(commit, lambda parent: unpack_release(commit, parent).root))
+
+
+def _cached(name, build):
+    """Return a folder of the cache; `build(parent)` makes and returns it if it is missing."""
     folder = cache_folder() / "releases"
     folder.mkdir(parents=True, exist_ok=True)
     with (folder / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (folder / commit).exists():
+        if not (folder / name).exists():
             with tempfile.TemporaryDirectory(dir=folder) as unfinished:
-                unpack_release(commit, unfinished).root.rename(folder / commit)
-    return Release(folder / commit)
+                build(Path(unfinished)).rename(folder / name)
+    return folder / name
+
+
+@functools.cache
+def _installed_versions():
+    return {canonicalize_name(package.name): package.version for package in distributions()}
+
+
+def _unmet_requirements(root):
+    lines = tomllib.loads((root / "pyproject.toml").read_text())["project"]["dependencies"]
+    unmet = []
+    for requirement in map(Requirement, lines):
+        is_needed = requirement.marker is None or requirement.marker.evaluate()
+        version = _installed_versions().get(canonicalize_name(requirement.name))
+        if is_needed and (version is None or version not in requirement.specifier):
+            unmet.append(str(requirement))
+    return unmet
+
+
+def _cached_packages(requirements):
+    """Return a folder with what today's packages lack to meet these requirements."""
+
+    def install(parent):
+        # `--target` alone would install all that they depend on, such as NumPy, a second time.
+        plan = json.loads(_pip_install("--dry-run", "--report", "-", *requirements))
+        pins = ["{name}=={version}".format_map(step["metadata"]) for step in plan["install"]]
+        _pip_install("--no-deps", "--target", parent / "packages", *pins)
+        return parent / "packages"
+
+    inputs = (requirements, sys.implementation.cache_tag, sorted(_installed_versions().items()))
+    digest = hashlib.sha256(repr(inputs).encode()).hexdigest()
+    return _cached(f"packages-{digest[:16]}", install)
+
+
+def _pip_install(*arguments):
+    # `-I`, because the caller may have put another release's packages on the path.
+    command = [sys.executable, "-I", "-m", "pip", "install", "--quiet", *arguments]
+    return subprocess.check_output([*command, "--disable-pip-version-check"])
