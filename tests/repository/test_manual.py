@@ -26,6 +26,7 @@ TYPED_BY: Final = {
         "tests/simulation/network/test_linked_runbook.py",
     ],
     "docs/kubernetes.md": ["tests/system/programs/test_kubernetes_guide.py"],
+    "docs/migrations.md": ["tests/soak/test_growth.py"],
     "docs/mirrormaker.md": ["tests/soak/test_runbook.py"],
     "docs/recovery/state.md": ["tests/soak/test_disk_restore.py"],
     "docs/residency.md": ["tests/simulation/network/test_security_guides.py"],
@@ -42,7 +43,6 @@ TYPED_BY: Final = {
     "docs/services/moving-vms.md": ["tests/system/programs/test_raft_and_move_guides.py"],
     "docs/services/raft.md": ["tests/system/programs/test_raft_and_move_guides.py"],
     "docs/services/testing.md": ["tests/system/programs/test_service_guides.py"],
-    "docs/sizing.md": ["tests/soak/test_growth.py"],
     "docs/tables.md": ["tests/simulation/test_table_standby.py"],
 }
 UNTYPED_LANGUAGES: Final = {"", "bash", "shell"}

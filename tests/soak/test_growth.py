@@ -1,4 +1,4 @@
-"""The steps of docs/sizing.md, typed as they are written, in two linked regions."""
+"""The steps of docs/migrations.md, typed as they are written, in two linked regions."""
 
 import json
 import sys
@@ -20,7 +20,7 @@ from tests.harness.stock import StockKafka
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 # The regions of `growing.WRITES` have shorter names than the page's.
-PAGE = (ROOT / "docs" / "sizing.md").read_text().replace("eu-west", "eu").replace("us-east", "us")
+PAGE = (ROOT / "docs/migrations.md").read_text().replace("eu-west", "eu").replace("us-east", "us")
 SECRET_OF_US = ("us", {"entity": "secrets/2", "document": {"pin": "swordfish"}})
 BYSTANDERS = {"dwcp-state", "dwcp.state.backup", "old.dwcp.state"}
 COPIES = {("orders", "us"), ("dwcp.keys", "us"), ("dwcp.keys", "eu"), ("dwcp.wal.scheduler", "eu")}
