@@ -1,7 +1,7 @@
 """Answers of JSON lines: their sizes and pace, and how to tell a whole one from one cut off.
 
 A proxy that speaks HTTP/1.0 to a node ends the body normally when the node dies. So a reader asks
-for an end marker with a header, and a node that will send one repeats that header.
+for an end marker with a header. The node repeats that header, which readers of 0.8.0 look for.
 """
 
 from collections.abc import AsyncGenerator, Iterable, Iterator
@@ -40,7 +40,7 @@ async def read_lines(response: aiohttp.ClientResponse) -> AsyncGenerator[bytes, 
     """
     if response.content_type != CONTENT_TYPE:
         raise aiohttp.ClientPayloadError(f"the answer is {response.content_type}, not JSON lines")
-    is_whole = END_HEADER not in response.headers
+    is_whole = False
     async for line in response.content:
         if not line.endswith(b"\n"):
             raise aiohttp.ClientPayloadError("the answer was cut off within a line")

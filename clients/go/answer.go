@@ -14,14 +14,11 @@ import (
 	"time"
 )
 
-const (
-	endMarkerHeader = "Dwcp-End-Marker"
-	maxRedirects    = 10 // as in net/http
-)
+const maxRedirects = 10 // as in net/http
 
 var errCutOff = fmt.Errorf("dwcp: the answer was cut off: %w", io.ErrUnexpectedEOF)
 
-// Every release answers with one of these fields, by the first segment of the path.
+// A node answers with one of these fields, by the first segment of the path.
 var answerFields = map[string][]string{
 	"baselines":  {"baseline", "held"},
 	"keys":       {"keys"},
@@ -58,7 +55,7 @@ func (c *Client) httpClient() *http.Client {
 
 // setCheckingHeaders asks the node to show progress, mark the end of a list, and refuse a normalised path.
 func setCheckingHeaders(header http.Header, target string) {
-	header.Set(endMarkerHeader, "true")
+	header.Set("Dwcp-End-Marker", "true")
 	header.Set("Dwcp-Progress", "true")
 	path, _, _ := strings.Cut(target, "?")
 	if plain := unescaped(path); strings.Contains(plain, "//") || strings.Contains(plain, "/.") {

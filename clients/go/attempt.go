@@ -63,7 +63,7 @@ func (c *Client) attempt(ctx context.Context, node *nodeState, r request, timeou
 	}
 	response, err := c.send(prepared, r.redial)
 	if err == nil {
-		node.noteAnswer(response)
+		node.noteAnswer()
 		response.Body = movingBody{response.Body, node}
 	}
 	if err == nil && response.StatusCode == http.StatusOK && r.read == nil {

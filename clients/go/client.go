@@ -61,10 +61,6 @@ func (e *Error) Unwrap() error { return e.Cause }
 // Is supports [ErrOutcomeUnknown].
 func (e *Error) Is(target error) bool { return target == ErrOutcomeUnknown && e.isOutcomeUnknown }
 
-func tooOld(feature string) *Error {
-	return &Error{Reason: "ModuleOff", Message: "this node cannot " + feature + ": upgrade it"}
-}
-
 // Reason returns the reason of a node's refusal, and "" for any other error.
 func Reason(err error) string {
 	var refusal *Error

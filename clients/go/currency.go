@@ -5,10 +5,7 @@ import (
 	"time"
 )
 
-const (
-	olderNodeCurrency = 20 * time.Second // a node up to 0.5.0 reports progress every 15 s
-	driftDivisor      = 1000             // the rates of two machines' clocks differ by less than one in this
-)
+const driftDivisor = 1000 // the rates of two machines' clocks differ by less than one in this
 
 // currency says until when the lines of one connection are current. Only until may be shared.
 type currency struct {
@@ -27,18 +24,6 @@ func (c *currency) confirm(elapsed, currentFor time.Duration) {
 	}
 	c.began, c.elapsed = began, elapsed
 	until := began.Add(elapsed + currentFor)
-	c.until.Store(&until)
-}
-
-// noteProgress counts only where a node sends no confirmations.
-func (c *currency) noteProgress(isCaughtUp bool) {
-	if c.isConfirmed() {
-		return
-	}
-	var until time.Time
-	if isCaughtUp {
-		until = time.Now().Add(olderNodeCurrency)
-	}
 	c.until.Store(&until)
 }
 

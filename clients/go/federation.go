@@ -67,13 +67,10 @@ func (c *Client) Connect(ctx context.Context, region string, addresses ...string
 
 // ConnectTentatively is [Client.Connect] for a region that may not exist. It is dialled, but
 // counts for no read, expiry or log until it first answers, and only then is it among
-// [Federation.Regions]. A region that counts already goes on counting, as all do at a node up to 0.6.0.
+// [Federation.Regions]. A region that counts already goes on counting.
 func (c *Client) ConnectTentatively(ctx context.Context, region string, addresses ...string) error {
 	body := object{"region": region, "addresses": append([]string{}, addresses...), "is_tentative": true}
 	_, err := call[object](ctx, c, "/federation/join", body)
-	if Reason(err) == "InvalidChange" { // older nodes refuse the field; any other fault is refused again
-		return c.Connect(ctx, region, addresses...)
-	}
 	return err
 }
 
@@ -147,8 +144,7 @@ func (c *Client) waitUntilReached(ctx context.Context, region string) error {
 
 func (f Federation) reaches(region string) bool {
 	for _, peer := range f.Peers {
-		// Older nodes list a distant region that has rejoined as a linked peer without an address.
-		if peer.Region != region || (peer.State == "linked" && len(peer.Addresses) == 0) {
+		if peer.Region != region {
 			continue
 		}
 		for _, link := range peer.Links {

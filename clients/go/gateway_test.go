@@ -62,24 +62,17 @@ func TestAForeignAnswerIsNoSuccess(t *testing.T) {
 	}
 }
 
-func TestAListNeedsTheEndMarkerThatItsNodeAnnounces(t *testing.T) {
+func TestAListNeedsItsEndMarker(t *testing.T) {
 	for _, c := range []struct {
-		isAnnounced bool
-		body        string
-		isWhole     bool
+		body    string
+		isWhole bool
 	}{
-		{true, entityLine + `{"end": true}` + "\n", true},
-		{true, entityLine, false},
-		{true, "", false},
-		{false, entityLine, true},
-		{false, "", true},
+		{entityLine + `{"end": true}` + "\n", true},
+		{entityLine, false},
+		{"", false},
 	} {
 		client := clientOf(t, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", "application/x-ndjson")
-			w.Header().Set("Dwcp-Filtered", "true")
-			if c.isAnnounced {
-				w.Header().Set("Dwcp-End-Marker", r.Header.Get("Dwcp-End-Marker"))
-			}
 			io.WriteString(w, c.body)
 		})
 		equal(t, listEnd(client.Entities(t.Context(), "")) == io.EOF, c.isWhole)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"net/http"
 	"net/url"
 	"strings"
 	"sync"
@@ -63,10 +62,6 @@ func (k *Keys) Scan(ctx context.Context, prefix string) iter.Seq2[KeyEntry, erro
 	return func(yield func(KeyEntry, error) bool) {
 		for query := (url.Values{"prefix": {prefix}}); ; {
 			found, err := ask[page](ctx, &k.client, request{path: "/kv?" + query.Encode(), isIdempotent: true, timeout: keyTimeout})
-			var refusal *Error
-			if errors.As(err, &refusal) && refusal.Status == http.StatusNotFound {
-				err = tooOld("list keys")
-			}
 			if err != nil {
 				yield(KeyEntry{}, err)
 				return

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"testing"
 	"time"
 )
@@ -145,29 +144,4 @@ func TestHealthShapingAndEviction(t *testing.T) {
 	eventually(t, "degraded links", func() bool { return !must(west.Health(ctx)).IsHealthy() })
 	check(t, west.Evict(ctx, "gone"))
 	eventually(t, "healthy links", func() bool { return must(west.Health(ctx)).Modules["links"].Health == "ok" })
-}
-
-func TestAnOlderNodeIgnoresNothing(t *testing.T) {
-	ctx, old := t.Context(), &Client{URL: os.Getenv("OLD_URL")}
-	if old.URL == "" {
-		t.Skip("OLD_URL names a node of release 0.3.0")
-	}
-	change, filter := Change{Entity: "go", Add: increment.Add}, Filter{Where: object{"/n": 7}}
-	read := must(old.Get(ctx, "go", ReadOptions{Token: must(old.Write(ctx, change, ""))}))
-	for _, options := range []WriteOptions{{If: Absent()}, {If: Unchanged(read)}, {IdempotencyKey: "mine"}} {
-		_, err := old.WriteWith(ctx, change, options)
-		equal(t, err != nil, true)
-	}
-	for _, err := range old.Query(ctx, filter, QueryOptions{}) {
-		equal(t, Reason(err), "ModuleOff")
-	}
-	equal(t, Reason(old.Follow(ctx, filter, nil)), "ModuleOff")
-	keys := NewKeys(old)
-	for _, err := range keys.Scan(ctx, "") {
-		equal(t, Reason(err), "ModuleOff")
-	}
-	first := must(keys.Put(ctx, "locks/go", "first", time.Second))
-	equal(t, must(keys.Lock(ctx, "go", LockOptions{})).Fence > first.Version, true)
-	read = must(old.Get(ctx, "go", ReadOptions{Token: must(old.Write(ctx, change, ""))}))
-	equal(t, sorted(read.Document), `{"n":2}`)
 }

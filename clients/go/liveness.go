@@ -43,7 +43,6 @@ type nodeState struct {
 	next  int // the index of the following node
 	heard atomic.Pointer[time.Time]
 
-	isOlder    atomic.Bool // its last answer announced no progress, so it is never judged silent
 	isAvoided  atomic.Bool
 	isRefusing atomic.Bool // a node that stops in order still finishes its requests
 	isProbed   atomic.Bool
@@ -61,8 +60,7 @@ func (c *Client) nodeList() *nodeList {
 	return stored.(*nodeList)
 }
 
-func (n *nodeState) noteAnswer(response *http.Response) {
-	n.isOlder.Store(progressInterval(response) == 0)
+func (n *nodeState) noteAnswer() {
 	n.isAvoided.Store(false)
 	n.isRefusing.Store(false)
 	n.noteBytes()
@@ -72,8 +70,6 @@ func (n *nodeState) noteBytes() {
 	now := time.Now()
 	n.heard.Store(&now)
 }
-
-func (n *nodeState) announcesProgress() bool { return n.heard.Load() != nil && !n.isOlder.Load() }
 
 func (n *nodeState) isQuiet() bool {
 	heard := n.heard.Load()
@@ -103,13 +99,10 @@ func (c *Client) choose(ctx context.Context, list *nodeList, index int) *nodeSta
 }
 
 // checkAlternatives probes the other nodes after a refusal, which their silence may have caused.
-func (c *Client) checkAlternatives(ctx context.Context, refusing *nodeState) {
-	if refusing.isOlder.Load() {
-		return
-	}
+func (c *Client) checkAlternatives(ctx context.Context, list *nodeList) {
 	ctx, cancel := context.WithTimeout(ctx, tick)
 	defer cancel()
-	for _, node := range refusing.list.nodes {
+	for _, node := range list.nodes {
 		if node.isQuiet() && node.isAvoided.CompareAndSwap(false, true) {
 			select {
 			case <-c.probe(ctx, node):
@@ -141,7 +134,7 @@ func (c *Client) watchNode(ctx context.Context, node *nodeState, quiet time.Dura
 	}
 	ticks := 0
 	return repeat(quiet, tick, func() {
-		if node.isOlder.Load() || !node.isQuiet() {
+		if !node.isQuiet() {
 			ticks = 0
 			return
 		}
@@ -154,14 +147,13 @@ func (c *Client) watchNode(ctx context.Context, node *nodeState, quiet time.Dura
 	})
 }
 
-// lookForWitness reports whether a node that announces progress has just answered. It probes the quiet ones.
+// lookForWitness reports whether a node has just answered. It probes the quiet ones.
 func (c *Client) lookForWitness(ctx context.Context, list *nodeList) bool {
 	for _, node := range list.nodes {
-		if node.isQuiet() {
-			c.probe(ctx, node)
-		} else if !node.isOlder.Load() {
+		if !node.isQuiet() {
 			return true
 		}
+		c.probe(ctx, node)
 	}
 	return false
 }
@@ -200,7 +192,7 @@ func (c *Client) sendProbe(ctx context.Context, node *nodeState) error {
 		return err
 	}
 	defer response.Body.Close()
-	node.noteAnswer(response)
+	node.noteAnswer()
 	_, err = io.Copy(io.Discard, response.Body) // so that the connection can be used again
 	return err
 }

@@ -141,7 +141,6 @@ func TestALiveQueryIsNotCurrentUntilTheNextNodeConfirmsIt(t *testing.T) {
 func TestAConfirmationCountsFromWhenItWasSent(t *testing.T) {
 	connection := currency{began: time.Now().Add(-time.Minute)}
 	connection.confirm(2*time.Second, 5*time.Second)
-	connection.noteProgress(true)
 	equal(t, connection.isCurrent(), false)
 	connection.confirm(time.Minute, 5*time.Second)
 	equal(t, connection.isCurrent(), true)

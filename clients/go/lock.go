@@ -8,14 +8,12 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
-	"net/url"
 	"strings"
 	"time"
 )
 
 const (
 	defaultLease = 30 * time.Second
-	lockWait     = 20 * time.Second
 	lockHold     = 5 * time.Second // how long a node may keep a waiter's request
 	leaveTimeout = time.Second
 	leaveGrace   = 100 * time.Millisecond // of that time, how much a caller waits past its deadline
@@ -102,23 +100,13 @@ func (k *Keys) holderOf(ctx context.Context, key string) string {
 
 func (k *Keys) await(ctx context.Context, key string, options LockOptions) (*Lock, error) {
 	place := newWaiter()
-	for mayRead := true; ; {
+	for {
 		asked := time.Now()
-		lock, version, err := k.take(ctx, key, options, place)
+		lock, _, err := k.take(ctx, key, options, place)
 		if Reason(err) != "Conflict" {
 			return lock, err
 		}
 		pause := maxPause - time.Since(asked) // none if the node has held the request
-		if place.Ticket == 0 && mayRead {     // the leader keeps no queue, as up to 0.4.0
-			path := fmt.Sprintf("/kv/%s?changed_from=%d&wait_s=%g", url.PathEscape(key), version, lockWait.Seconds())
-			if _, err = ask[object](ctx, &k.client, request{path: path, timeout: lockWait + keyTimeout}); err == nil {
-				pause = firstPause // a node that lags behind the leader answers at once
-			} else {
-				pause = maxPause
-			}
-			// With only a write token we poll. Nodes count refusals, so we provoke no more.
-			mayRead = Reason(err) != "Forbidden" && Reason(err) != "Unauthorized"
-		}
 		if err := sleep(ctx, pause); err != nil {
 			return nil, fmt.Errorf("dwcp: waiting for %s: %w", key, err)
 		}

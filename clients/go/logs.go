@@ -125,6 +125,12 @@ func (c *Client) ReplicateLog(ctx context.Context, log string, entries []LogEntr
 	return c.appendToLog(ctx, log, entries, options, false)
 }
 
+// ReplicateCommitted is [Client.ReplicateLog] for entries that consensus has committed. It replaces
+// none: an entry that differs from the stored one gets EntryMismatch or StaleTerm.
+func (c *Client) ReplicateCommitted(ctx context.Context, log string, entries []LogEntry, options LogOptions) (LogResult, error) {
+	return c.appendToLog(ctx, log, entries, options, len(entries) > 0)
+}
+
 func (c *Client) appendToLog(ctx context.Context, log string, entries []LogEntry, options LogOptions, isCommitted bool) (LogResult, error) {
 	body := struct {
 		LogOptions

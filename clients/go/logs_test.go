@@ -14,12 +14,6 @@ import (
 
 var stateSHA256 = fmt.Sprintf("%x", sha256.Sum256([]byte("state")))
 
-func TestAPlainAppendSendsNoFieldThatOlderNodesRefuse(t *testing.T) {
-	client, requests := scripted(t, `200 {"last_index": 1}`)
-	must(client.ReplicateLog(t.Context(), "r", []LogEntry{{Term: 1, Index: 1}}, LogOptions{}))
-	equal(t, requests()[0], `/logs/r [] {"regions":null,"entries":[{"term":1,"index":1,"data":null}]}`+"\n")
-}
-
 func TestAnUploadIsVerifiedAndNeverSentHalfRead(t *testing.T) {
 	holdsState := `200 {"last_index": 5, "snapshot": {"index": 5, "sha256": "` + stateSHA256 + `"}}`
 	client, requests := scripted(t, holdsState, holdsState, `429 {"error": {"reason": "TooManyRequests"}}`)
@@ -88,9 +82,6 @@ func TestAnAppendPassesASilentNodeButNotAnAnswer(t *testing.T) {
 	for _, fault := range []string{stall, hangUp, "504 <html>"} {
 		silent, _ := scripted(t, fault)
 		answers := []string{`200 {"last_index": 1}`, `503 {"error": {"reason": "NotYet"}}`}
-		if fault == stall { // the Timeout is used up, so a probe comes first
-			answers = append([]string{"200 {}"}, answers...)
-		}
 		next, requests := scripted(t, answers...)
 		client := Client{URL: silent.URL + "," + next.URL, HTTP: &http.Client{Timeout: time.Second}}
 		entries := []LogEntry{{Term: 1, Index: 1}}

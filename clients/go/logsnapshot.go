@@ -65,7 +65,7 @@ func (c *Client) StoreCheckedSnapshot(ctx context.Context, log string, data io.R
 	}
 	header := http.Header{}
 	if sha256Hex != "" {
-		header.Set("DWCP-Snapshot-SHA256", sha256Hex) // older nodes would refuse the parameter
+		header.Set("DWCP-Snapshot-SHA256", sha256Hex)
 	}
 	ctx, sent := newTransfer(ctx)
 	defer sent.end()

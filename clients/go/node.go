@@ -11,7 +11,7 @@ type Health struct {
 	Region, Node, Version string
 	IsReady               bool `json:"is_ready"`
 	Modules               map[string]ModuleHealth
-	Problems              []Problem // an older node lists none
+	Problems              []Problem
 }
 
 // Problem is one thing that is wrong at a node. Its Severity is warning, unknown, degraded or failed.
@@ -50,7 +50,7 @@ type Link struct {
 type LinkEncoding struct {
 	Encoding, Reason string
 	Level            int
-	IsAdaptive       bool `json:"is_adaptive"` // it follows the link's load; an older node does not say
+	IsAdaptive       bool `json:"is_adaptive"` // it follows the link's load
 }
 
 // Links returns the outgoing links of the node that answers.

@@ -89,10 +89,7 @@ func (c *Client) page(ctx context.Context, filter Filter, options QueryOptions) 
 	query.Set("limit", strconv.Itoa(options.PageSize))
 	query.Set("after", options.After)
 	read := func(response *http.Response) error {
-		stream, err := newStream(response, query)
-		if err != nil {
-			return err
-		}
+		stream := newStream(response)
 		for page = nil; ; {
 			entity, err := stream.Next()
 			if err == io.EOF {
@@ -203,7 +200,6 @@ func (q *LiveQuery) watch(ctx context.Context, c *Client) (hasAdvanced bool, err
 	stream.OnProgress = func(position Position, caughtUp bool) {
 		silence.Reset(watchSilence)
 		q.position = position
-		stream.currency.noteProgress(caughtUp)
 		// The first progress line comes before the node has read anything.
 		hasAdvanced, hasBegun = hasAdvanced || hasBegun, true
 		if caughtUp && !isCaughtUp {

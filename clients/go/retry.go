@@ -55,7 +55,7 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 	passesSilence := r.passesSilentNode && hasOthers && c.RetryFor >= 0
 	// The only URL may be a balancer, where no probe can tell a silent node from a slow one.
 	// So a read is repeated once, and then waits as long as it takes.
-	mayRedial := !isRepeatable && r.body == nil && list.nodes[0].announcesProgress()
+	mayRedial := !isRepeatable && r.body == nil
 	if mayRedial && c.RetryFor >= 0 && c.httpClient().Timeout > 0 { // it would begin anew for the repeat
 		r.redial, mayRedial = cmp.Or(r.timeout, answerTimeout), false
 	}
@@ -107,7 +107,7 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 			}
 		}
 		if Reason(failed.err) != "" && isWorthProbing(timeout) {
-			c.checkAlternatives(ctx, node)
+			c.checkAlternatives(ctx, list)
 		}
 		if r.isUrgent {
 			retries.waited = time.Since(sent)

@@ -18,22 +18,26 @@ import (
 )
 
 const (
-	hangUp    = "hang up"
-	stall     = "stall"
-	stored    = `200 {"token": "t"}`
-	olderNode = `400 {"error": {"reason": "InvalidChange", "message": "guarded = True: known are entity"}}`
-	noOwner   = `503 {"error": {"reason": "PartitionNotHeld"}}`
-	expired   = `409 {"error": {"reason": "SessionExpired"}}`
+	hangUp  = "hang up"
+	stall   = "stall"
+	stored  = `200 {"token": "t"}`
+	keyLost = `400 {"error": {"reason": "InvalidChange", "message": "guarded = True: send one of the headers"}}`
+	noOwner = `503 {"error": {"reason": "PartitionNotHeld"}}`
+	expired = `409 {"error": {"reason": "SessionExpired"}}`
 )
 
 var increment = Change{Entity: "vm", Add: map[string]float64{"/n": 1}}
 
 // scripted starts a node that gives these answers in turn, and then repeats the last.
+// Probes take no turn, unless it is silent from the start.
 // The function returns each request's URL, idempotency key and body.
 func scripted(t *testing.T, answers ...string) (*Client, func() []string) {
 	var mutex sync.Mutex
 	var requests []string
 	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/ready" && answers[0] != stall {
+			return
+		}
 		body, _ := io.ReadAll(r.Body)
 		mutex.Lock()
 		answer := answers[min(len(requests), len(answers)-1)]
@@ -45,7 +49,6 @@ func scripted(t *testing.T, answers ...string) (*Client, func() []string) {
 		case stall:
 			<-r.Context().Done()
 		default:
-			w.Header().Set("Dwcp-Filtered", "true")
 			w.WriteHeader(must(strconv.Atoi(answer[:3])))
 			io.WriteString(w, answer[4:])
 		}
@@ -97,7 +100,7 @@ func TestSubmitTellsAnUnreviewedWrite(t *testing.T) {
 func TestAWriteIsNotRepeatedWhereItCouldCountTwice(t *testing.T) {
 	// On a reused connection it is net/http that repeats the request.
 	for _, isReused := range []bool{false, true} {
-		for _, faults := range [][]string{{olderNode, hangUp}, {hangUp, olderNode}} {
+		for _, faults := range [][]string{{keyLost, hangUp}, {hangUp, keyLost}} {
 			client, requests := scripted(t, stored, faults[0], faults[1], stored)
 			client.URL += "," + client.URL
 			must(client.Write(t.Context(), increment, ""))
@@ -212,7 +215,7 @@ func TestALockThatIsNotGrantedNamesItsHolderAndTheWait(t *testing.T) {
 }
 
 func TestAPageThatBreaksOffIsAskedForAgain(t *testing.T) {
-	client, _ := scripted(t, `200 {"entity": "a"} {"error": {"reason": "Node"}}`, `200 {"entity": "a"} {"entity": "b"}`, "200 ")
+	client, _ := scripted(t, `200 {"entity": "a"} {"error": {"reason": "Node"}}`, `200 {"entity": "a"} {"entity": "b"} {"end": true}`, `200 {"end": true}`)
 	client.URL += "," + client.URL
 	ids := ""
 	for entity, err := range client.Query(t.Context(), Filter{}, QueryOptions{PageSize: 2}) {

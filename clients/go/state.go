@@ -8,7 +8,6 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"strings"
 	"time"
 )
 
@@ -40,7 +39,7 @@ type Entity struct {
 	ContentETag      string          `json:"content_etag,omitempty"`  // for [SameContent]; only with a lifetime
 }
 
-// Absence says why an entity has no document. It is empty if an older node does not say.
+// Absence says why an entity has no document.
 type Absence string
 
 // The reasons for an absence.
@@ -101,12 +100,10 @@ type Stream struct {
 	// that Next has returned all that the region had published a moment ago.
 	OnProgress func(position Position, caughtUp bool)
 
-	body       io.Closer
-	decoder    *json.Decoder
-	currency   *currency
-	resumable  bool
-	isFromNode bool // by its content type, or by a line
-	awaitsEnd  bool // the node has announced an end marker
+	body     io.Closer
+	decoder  *json.Decoder
+	currency *currency
+	hasEnded bool // its end marker has come
 }
 
 // Entities lists the entities whose ids begin with prefix.
@@ -133,24 +130,11 @@ func (c *Client) stream(ctx context.Context, path string, query url.Values, r re
 	if err != nil {
 		return nil, err
 	}
-	return newStream(response, query)
+	return newStream(response), nil
 }
 
-func newStream(response *http.Response, query url.Values) (*Stream, error) {
-	// Older nodes ignore these parameters, and would send every entity.
-	isFiltered := query.Has("type") || query.Has("where") || query.Has("limit")
-	if isFiltered && response.Header.Get("Dwcp-Filtered") != "true" {
-		response.Body.Close()
-		return nil, tooOld("answer queries")
-	}
-	return &Stream{
-		body:       response.Body,
-		decoder:    json.NewDecoder(response.Body),
-		currency:   &currency{},
-		resumable:  query.Has("from"),
-		isFromNode: isFiltered || strings.HasPrefix(response.Header.Get("Content-Type"), "application/x-ndjson"),
-		awaitsEnd:  response.Header.Get(endMarkerHeader) != "",
-	}, nil
+func newStream(response *http.Response) *Stream {
+	return &Stream{body: response.Body, decoder: json.NewDecoder(response.Body), currency: &currency{}}
 }
 
 // Next waits for the next entity. It returns io.EOF at the end of a list, and an error that
@@ -169,10 +153,8 @@ func (s *Stream) Next() (Entity, error) {
 			CurrentFor *float64 `json:"current_for_s"`
 		}
 		switch err := s.decoder.Decode(&line); {
-		case err == io.EOF && s.awaitsEnd:
+		case err == io.EOF && !s.hasEnded:
 			return Entity{}, errCutOff
-		case err == io.EOF && !s.isFromNode:
-			return Entity{}, &Error{Reason: "BadAnswer", Message: "the answer is not JSON lines"}
 		case err != nil:
 			return Entity{}, err
 		case line.Error != nil:
@@ -183,13 +165,10 @@ func (s *Stream) Next() (Entity, error) {
 		case line.CurrentFor != nil:
 			s.currency.confirm(fromSeconds(line.Elapsed), fromSeconds(*line.CurrentFor))
 		case line.End:
-			s.awaitsEnd = false
+			s.hasEnded = true
 		case line.ID == "" && line.CaughtUp == nil:
 			return Entity{}, &Error{Reason: "BadAnswer", Message: "a line of the answer is not a node's"}
-		case s.resumable && line.Position == "":
-			return Entity{}, tooOld("resume a watch")
 		case line.CaughtUp == nil:
-			s.isFromNode = true
 			line.Entity.Version, line.Entity.Position = line.Version, line.Position
 			return line.Entity, nil
 		case s.OnProgress != nil:

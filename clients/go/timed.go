@@ -2,12 +2,10 @@ package dwcp
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"regexp"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -41,11 +39,7 @@ func (c *Client) SubmitTimed(ctx context.Context, change TimedChange, options Wr
 	if err := change.check(); err != nil {
 		return WriteResult{}, err
 	}
-	result, err := c.submit(ctx, change, options)
-	if isUnknownField(err, "event_time") && strings.Contains(err.Error(), ": known are ") {
-		err = withOutcome(tooOld("keep an event's time"), errors.Is(err, ErrOutcomeUnknown))
-	}
-	return result, err
+	return c.submit(ctx, change, options)
 }
 
 // SendTimed is [Producer.Send] for changes with their events' times. It checks those against this

@@ -3,9 +3,6 @@ package dwcp
 import (
 	"encoding/hex"
 	"encoding/json"
-	"io"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"strings"
 	"testing"
@@ -40,20 +37,10 @@ func TestTimedChangesThatCannotBeOrderedAreRefused(t *testing.T) {
 	}
 }
 
-func TestSubmitTimedNeverDropsTheTimeForAnOlderNode(t *testing.T) {
-	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !strings.Contains(string(must(io.ReadAll(r.Body))), `"event_time":"2027-01-02T15:04:05.000000032Z"`) {
-			io.WriteString(w, `{"token": "0.east.1"}`)
-			return
-		}
-		w.WriteHeader(http.StatusBadRequest)
-		io.WriteString(w, `{"error": {"reason": "InvalidChange", "message": "event_time = '2027': known are entity"}}`)
-	}))
-	defer node.Close()
-	client := &Client{URL: node.URL}
+func TestSubmitTimedSendsTheTimeToTheNanosecond(t *testing.T) {
+	client, requests := scripted(t, stored)
 
-	_, err := client.SubmitTimed(t.Context(), powerOn.At(time.Date(2027, 1, 2, 15, 4, 5, 32, time.UTC)), WriteOptions{})
+	must(client.SubmitTimed(t.Context(), powerOn.At(time.Date(2027, 1, 2, 15, 4, 5, 32, time.UTC)), WriteOptions{}))
 
-	equal(t, Reason(err), "ModuleOff")
-	equal(t, must(client.Submit(t.Context(), powerOn, WriteOptions{})).Token, "0.east.1")
+	equal(t, strings.Contains(requests()[0], `"event_time":"2027-01-02T15:04:05.000000032Z"`), true)
 }

@@ -45,7 +45,7 @@ func Absent() Condition { return Condition{"If-None-Match", "*"} }
 // Unchanged holds if the entity is still as [Client.Get] returned it.
 func Unchanged(entity Entity) Condition { return Condition{"If-Match", entity.ETag} }
 
-// SameContent is [Unchanged], but also holds after heartbeats, except at a node before 0.5.0.
+// SameContent is [Unchanged], but also holds after heartbeats.
 func SameContent(entity Entity) Condition {
 	return Condition{"If-Match", cmp.Or(entity.ContentETag, entity.ETag)}
 }
@@ -104,11 +104,9 @@ func (c *Client) submit(ctx context.Context, change TimedChange, options WriteOp
 	if !errors.As(err, &refusal) || len(header) == 0 {
 		return answer.result(), err
 	}
-	isOldNode := strings.HasPrefix(refusal.Message, "guarded = ")
-	switch needsGuards := isDemanded || refusal.isOutcomeUnknown; {
-	case needsGuards && isOldNode:
-		err = withOutcome(tooOld("keep a condition or an idempotency key"), refusal.isOutcomeUnknown)
-	case !needsGuards && (isOldNode || slices.Contains(keyObstacles, refusal.Reason)):
+	isHeaderLost := strings.HasPrefix(refusal.Message, "guarded = ")
+	isKeyInWay := isHeaderLost || slices.Contains(keyObstacles, refusal.Reason)
+	if needsGuards := isDemanded || refusal.isOutcomeUnknown; isKeyInWay && !needsGuards {
 		answer, err = ask[written](ctx, c, writeRequest(change, options.After, nil))
 	}
 	return answer.result(), err
@@ -141,7 +139,7 @@ func writeRequest(timed TimedChange, after Token, header http.Header) request {
 		Token Token           `json:"token,omitempty"`
 		TTL   json.RawMessage `json:"ttl_s,omitempty"`
 		Time  time.Time       `json:"event_time,omitzero"`
-		// Older nodes ignore the headers, but refuse a change with this field.
+		// With it, a node refuses the change if a proxy has dropped the headers.
 		Guarded bool `json:"guarded,omitempty"`
 	}{change, after, change.ttlJSON(), timed.Time.UTC(), len(header) > 0}
 	return request{path: "/state", body: body, header: header, isIdempotent: header.Get("Idempotency-Key") != ""}

@@ -21,7 +21,7 @@ from dwcp.cli.literal import json_text, safe_json, shell_command, styled
 from dwcp.cli.output import console, emit_json, json_option, progress_console, reports_errors
 from dwcp.client.http import NodeAccess, get_json, get_lines, post_json
 from dwcp.client.writes import write_changes
-from schemas.errors import ConfigError, InvalidChangeError, NodeError
+from schemas.errors import ConfigError, InvalidChangeError
 from schemas.text.arguments import json_or_text
 from schemas.tokens import read_token
 
@@ -126,8 +126,6 @@ async def _watched(
 ) -> AsyncGenerator[dict[str, Any], None]:
     async with aclosing(get_lines(url, "/watch", params, access)) as lines:
         async for line in lines:
-            if "from" in params and "position" not in line:  # an older release ignores `from`
-                raise NodeError(f"{url} cannot resume a watch: upgrade it")
             yield line
 
 

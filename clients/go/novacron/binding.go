@@ -54,7 +54,7 @@ func (s *source) bind(ctx context.Context) bool {
 	if !isLeader || s.boundTerm != nil && *s.boundTerm == term {
 		return isLeader
 	}
-	// A cluster that may have shipped commands may have nodes of 0.6.0, which would apply a binding.
+	// Once commands have been shipped, Raft's log has begun, and a binding would come too late.
 	page, err := s.look(ctx, s.config.Start.Index+1)
 	if dwcp.Reason(err) == "NotFound" || err == nil && page.LastIndex <= s.config.Start.Index {
 		_, term, isLeader = s.node.Submit(s.binding())
@@ -65,8 +65,8 @@ func (s *source) bind(ctx context.Context) bool {
 	return isLeader
 }
 
-// checkUnbound judges a Raft log by its first command. It has no binding if release 0.6.0 or a
-// call of node.Submit began it.
+// checkUnbound judges a Raft log by its first command. It has no binding if a call of node.Submit
+// began it, or if release 0.6.0 stored it.
 func (s *source) checkUnbound(first []byte) error {
 	start := s.config.Start
 	if start.Index == 0 {

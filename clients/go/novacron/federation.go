@@ -177,7 +177,7 @@ func (a *Adapter[L, T]) OptimizeBandwidth(cluster string) (err error) {
 	}
 	for _, link := range links {
 		if chosen := link.Control.State; !chosen.IsAdaptive {
-			const remedy = "remove the node's `hde` settings, or upgrade it"
+			const remedy = "remove the node's `hde` settings"
 			return fmt.Errorf("%w: state goes to %q as %q: %s", ErrNotAdapting, cluster, chosen.Encoding, remedy)
 		}
 	}

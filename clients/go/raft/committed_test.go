@@ -3,12 +3,8 @@
 package dwcpraft
 
 import (
-	"bytes"
 	"context"
 	"fmt"
-	"io"
-	"net/http"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -32,66 +28,50 @@ func logsOf(first, last, term uint64) (logs []consensusLog) {
 	return logs
 }
 
-// earlierRelease makes a node refuse the field that 0.6.0 does not know, in that release's words.
-type earlierRelease struct{}
-
-func (earlierRelease) RoundTrip(request *http.Request) (*http.Response, error) {
-	if request.Method != http.MethodPost || !bytes.Contains(must(io.ReadAll(must(request.GetBody()))), []byte(`"committed"`)) {
-		return http.DefaultTransport.RoundTrip(request)
-	}
-	const refusal = `{"error": {"reason": "InvalidChange", "message": "committed = True: known are entries"}}`
-	return &http.Response{StatusCode: http.StatusBadRequest, Body: io.NopCloser(strings.NewReader(refusal))}, nil
-}
-
 func TestReplicateLogsReplacesNoEntry(t *testing.T) {
 	t.Parallel()
-	for log, transport := range map[string]http.RoundTripper{"committed": http.DefaultTransport, "compared": earlierRelease{}} {
-		t.Run(log, func(t *testing.T) {
-			east := client("east")
-			east.HTTP = &http.Client{Transport: transport}
-			replicate := func(logs []consensusLog) error {
-				config := novacron.Config{Client: east, Log: log, Wait: 50 * time.Second, EntityOf: func(string, []byte) string { return "" }}
-				return must(novacron.New[consensusLog](config)).ReplicateLogs(t.Context(), logs, []string{"west"})
-			}
-			eventually(t, "the first entries", func() bool { return replicate(logsOf(1, 1_200, 2)) == nil })
-			before := must(east.DescribeLog(t.Context(), log))
-			for name, logs := range map[string][]consensusLog{
-				"a later term":    logsOf(1, 1, 3),
-				"an earlier term": logsOf(1, 1, 1),
-				"other data":      {{2, 5, "command", nil}},
-				"a later page":    append(logsOf(1, 1_199, 2), logsOf(1_200, 1_300, 3)...),
-			} {
-				if reason := dwcp.Reason(replicate(logs)); reason != "EntryMismatch" && reason != "StaleTerm" {
-					t.Fatalf("%s: got %q", name, reason)
-				}
-			}
-			check(t, replicate(logsOf(1, 10, 2)))
-			if after := must(east.DescribeLog(t.Context(), log)); after.Checksum != before.Checksum {
-				t.Fatalf("%+v became %+v", before, after)
-			}
-			check(t, replicate(append(logsOf(1_100, 1_201, 2), logsOf(1_202, 1_202, 3)...)))
+	log, east := "committed", client("east")
+	replicate := func(logs []consensusLog) error {
+		config := novacron.Config{Client: east, Log: log, Wait: 50 * time.Second, EntityOf: func(string, []byte) string { return "" }}
+		return must(novacron.New[consensusLog](config)).ReplicateLogs(t.Context(), logs, []string{"west"})
+	}
+	eventually(t, "the first entries", func() bool { return replicate(logsOf(1, 1_200, 2)) == nil })
+	before := must(east.DescribeLog(t.Context(), log))
+	for name, logs := range map[string][]consensusLog{
+		"a later term":    logsOf(1, 1, 3),
+		"an earlier term": logsOf(1, 1, 1),
+		"other data":      {{2, 5, "command", nil}},
+		"a later page":    append(logsOf(1, 1_199, 2), logsOf(1_200, 1_300, 3)...),
+	} {
+		if reason := dwcp.Reason(replicate(logs)); reason != "EntryMismatch" && reason != "StaleTerm" {
+			t.Fatalf("%s: got %q", name, reason)
+		}
+	}
+	check(t, replicate(logsOf(1, 10, 2)))
+	if after := must(east.DescribeLog(t.Context(), log)); after.Checksum != before.Checksum {
+		t.Fatalf("%+v became %+v", before, after)
+	}
+	check(t, replicate(append(logsOf(1_100, 1_201, 2), logsOf(1_202, 1_202, 3)...)))
 
-			var rivals sync.WaitGroup
-			var successes atomic.Int64
-			for term := range uint64(6) {
-				rivals.Add(1)
-				go func() {
-					defer rivals.Done()
-					if replicate(logsOf(1_203, 1_203, 3+term)) == nil {
-						successes.Add(1)
-					}
-				}()
+	var rivals sync.WaitGroup
+	var successes atomic.Int64
+	for term := range uint64(6) {
+		rivals.Add(1)
+		go func() {
+			defer rivals.Done()
+			if replicate(logsOf(1_203, 1_203, 3+term)) == nil {
+				successes.Add(1)
 			}
-			rivals.Wait()
-			if successes.Load() != 1 {
-				t.Fatalf("%d different entries were confirmed for one index", successes.Load())
-			}
+		}()
+	}
+	rivals.Wait()
+	if successes.Load() != 1 {
+		t.Fatalf("%d different entries were confirmed for one index", successes.Load())
+	}
 
-			overwritten := must(east.ReplicateLog(t.Context(), log, []dwcp.LogEntry{{Term: 9, Index: 7}}, dwcp.LogOptions{}))
-			if overwritten.LastIndex != 7 {
-				t.Fatalf("a later leader left %+v", overwritten)
-			}
-		})
+	overwritten := must(east.ReplicateLog(t.Context(), log, []dwcp.LogEntry{{Term: 9, Index: 7}}, dwcp.LogOptions{}))
+	if overwritten.LastIndex != 7 {
+		t.Fatalf("a later leader left %+v", overwritten)
 	}
 }
 

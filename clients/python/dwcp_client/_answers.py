@@ -14,9 +14,8 @@ import aiohttp
 from ._values import DwcpError
 
 LINE_BYTES_MAX: Final = 16 << 20  # one entity is one line
-_END_HEADER: Final = "Dwcp-End-Marker"
 _MISSED_LINES_MAX: Final = 3
-# Every release answers a route with one of these fields. `/*` stands for all other paths below.
+# A node answers a route with one of these fields. `/*` stands for all other paths below.
 _FIELDS: Final = {
     "/baselines": ("baseline", "held"),
     "/config": ("kafka",),
@@ -66,13 +65,13 @@ _OF_ENTITIES: Final = ("/state", "/watch")
 def checking_headers(target: str) -> dict[str, str]:
     """Ask the node to show progress, mark the end of a list, and refuse a normalised path."""
     path = target.partition("?")[0]
-    headers = {_END_HEADER: "true", "Dwcp-Progress": "true"}
+    headers = {"Dwcp-End-Marker": "true", "Dwcp-Progress": "true"}
     if "//" in unquote(path) or "/." in unquote(path):
         headers["Dwcp-Path"] = path
     return headers
 
 
-def progress_interval_s(response: aiohttp.ClientResponse) -> float | None:
+def _progress_interval_s(response: aiohttp.ClientResponse) -> float | None:
     """Return how often a node's watches send a line, if it has announced that."""
     try:
         interval_s = float(response.headers["Dwcp-Progress-S"])
@@ -116,8 +115,8 @@ async def parse_lines(
 ) -> AsyncGenerator[dict[str, Any], None]:
     """Yield the lines of a list or watch; raises `ValueError` if it is cut off or not a node's."""
     is_from_node = response.content_type == "application/x-ndjson"
-    is_whole = _END_HEADER not in response.headers
-    interval_s = progress_interval_s(response) if path == "/watch" else None
+    is_whole = False
+    interval_s = _progress_interval_s(response) if path == "/watch" else None
     async for raw in _RawLines(response.content, interval_s, on_bytes):
         if not raw.strip():
             continue
@@ -136,8 +135,6 @@ async def parse_lines(
         is_from_node = True
     if not is_whole:
         raise ValueError("the answer was cut off")
-    if not is_from_node:
-        raise ValueError(f"the answer is {response.content_type}, not JSON lines")
 
 
 class _RawLines:

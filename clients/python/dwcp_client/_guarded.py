@@ -38,20 +38,16 @@ async def post_guarded(
     try:
         return await nodes.ask(guarded)
     except DwcpError as error:
-        is_old_node = str(error).startswith("guarded = ")
+        is_header_lost = str(error).startswith("guarded = ")
+        is_key_in_way = is_header_lost or error.reason in (*KEY_OBSTACLES, *obstacles)
         needs_guards = write.headers or error.is_outcome_unknown
-        if is_old_node and needs_guards:
-            text = "this node cannot keep a condition or an idempotency key: upgrade it"
-            refusal = DwcpError("ModuleOff", text, error.status)
-            refusal.is_outcome_unknown = error.is_outcome_unknown
-            raise refusal from error
-        if needs_guards or not (is_old_node or error.reason in (*KEY_OBSTACLES, *obstacles)):
+        if needs_guards or not is_key_in_way:
             raise
     return await nodes.ask(write)
 
 
 def _marked(body: Json) -> Json:
-    """Make a node up to 0.3.0 refuse changes, because it would ignore their headers."""
+    """Make a node refuse changes if a proxy has dropped their headers."""
     if "changes" in body:
         return {"changes": [{**change, "guarded": True} for change in body["changes"]]}
     return body | {"guarded": True}

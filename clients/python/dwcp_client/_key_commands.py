@@ -6,7 +6,6 @@ import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
-from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
 from ._nodes import Json, Nodes, Request, segment
@@ -55,13 +54,7 @@ class KeyCommands:
         after: str | None = ""
         while after is not None:
             request = replace(self.request("/kv"), params={"prefix": prefix, "after": after})
-            try:
-                page = await self._nodes.ask(request)
-            except DwcpError as error:
-                if error.status != HTTPStatus.NOT_FOUND:
-                    raise
-                text = f"this region cannot list keys: upgrade its nodes ({error})"
-                raise DwcpError("ModuleOff", text, error.status) from error
+            page = await self._nodes.ask(request)
             for row in page["keys"]:
                 yield row
             after = page["next"]

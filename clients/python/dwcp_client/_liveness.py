@@ -3,7 +3,6 @@
 A machine that dies closes no connections. So while a request waits at a node that sends nothing,
 the client probes that node. A slow node answers the probe, and keeps the request. A node counts as
 silent only if another one answers meanwhile, because the fault may otherwise be the client's own.
-Nodes that do not announce frequent progress are never judged in this way.
 """
 
 import asyncio
@@ -17,8 +16,6 @@ from dataclasses import dataclass
 from typing import Final
 
 import aiohttp
-
-from ._answers import progress_interval_s
 
 QUIET_S: Final = 3.0  # without a byte from a node, before it is probed
 _TICK_S: Final = 0.5
@@ -37,7 +34,6 @@ class _Node:
     heard_s: float = -math.inf
     probed_s: float = -math.inf
     probe: asyncio.Task[None] | None = None
-    is_older: bool = False  # its last answer announced no progress
     is_avoided: bool = False
     is_refusing: bool = False  # a node that stops in order still finishes its requests
 
@@ -71,21 +67,15 @@ class Liveness:
         if session is not None:
             await session.close()
 
-    def note_answer(self, url: str, response: aiohttp.ClientResponse) -> None:
+    def note_answer(self, url: str) -> None:
         """Note that a node has begun an answer, with any status."""
         node = self._nodes[url]
-        node.is_older = progress_interval_s(response) is None
         node.is_avoided = node.is_refusing = False
         self.note_bytes(url)
 
     def note_bytes(self, url: str) -> None:
         """Note that a transfer to or from a node has advanced."""
         self._nodes[url].heard_s = time.monotonic()
-
-    def announces_progress(self, url: str) -> bool:
-        """Tell whether the last answer from an address announced frequent progress."""
-        node = self._nodes[url]
-        return node.heard_s > -math.inf and not node.is_older
 
     def avoid(self, url: str) -> None:
         """Prefer other nodes until this one answers again."""
@@ -106,10 +96,8 @@ class Liveness:
             index = (index + 1) % len(urls)
         return index
 
-    async def check_alternatives(self, url: str, urls: Sequence[str]) -> None:
-        """Probe the other nodes after a refusal at `url`, which their silence may have caused."""
-        if self._nodes[url].is_older:
-            return
+    async def check_alternatives(self, urls: Sequence[str]) -> None:
+        """Probe the other nodes after a refusal, which their silence may have caused."""
         probes = []
         for other in urls:
             node = self._nodes[other]
@@ -137,7 +125,7 @@ class Liveness:
 
         def look(tick_count: int) -> None:
             nonlocal timer
-            if node.is_older or not node.is_quiet:
+            if not node.is_quiet:
                 timer = loop.call_later(_TICK_S, look, 0)
                 return
             self._probe(url)
@@ -154,12 +142,11 @@ class Liveness:
             timer.cancel()
 
     def _look_for_witness(self, urls: Sequence[str]) -> bool:
-        """Tell whether a node that announces progress has just answered; probe the quiet ones."""
+        """Tell whether a node has just answered; probe the quiet ones."""
         for url in urls:
-            if self._nodes[url].is_quiet:
-                self._probe(url)
-            elif not self._nodes[url].is_older:
+            if not self._nodes[url].is_quiet:
                 return True
+            self._probe(url)
         return False
 
     def _probe(self, url: str) -> asyncio.Task[None] | None:
@@ -177,7 +164,7 @@ class Liveness:
                 asyncio.timeout(_PROBE_TIMEOUT_S),
                 await self._send_probe(session, url) as response,
             ):
-                self.note_answer(url, response)
+                self.note_answer(url)
                 await response.read()  # so that the connection can be used again
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             is_refused = isinstance(error, OSError) and error.errno == errno.ECONNREFUSED

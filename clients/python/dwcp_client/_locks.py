@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import Any, Final
 
-from ._key_commands import KeyCommands, KeyValue, key_path, milliseconds
+from ._key_commands import KeyCommands, KeyValue, milliseconds
 from ._nodes import RETRY_S_MAX, Backoff, Json, Request, is_transient
 from ._values import DwcpError
 
@@ -25,7 +25,6 @@ _RENEW_S_MIN: Final = 2.5
 _BUSY_FACTOR: Final = 3  # of a renewal's duration: holders ask a busy node less often
 _CLOSE_S: Final = 3.0
 _HOLD_S: Final = 5  # how long a node may keep a waiter's request
-_WATCH_S: Final = 20.0
 _POLL_S: Final = 1.0
 _LEAVE_S: Final = 1.0
 _WAITS_MAX: Final = 512  # half of a usual limit of open files; further standbys poll
@@ -181,12 +180,8 @@ class Locks:
                 if error.reason != "Conflict" or not waiter.left_s:
                     raise
                 waiter.ticket = error.details.get("ticket")
-                version = error.details["version"]
-            if waiter.ticket is None:  # the leader keeps no queue, as up to 0.4.0
-                await self._wait_for_change(waiter.key, version, min(waiter.left_s, _WATCH_S))
-            else:  # no pause if the node has held the request
-                pause_s = lease_start_s + _POLL_S - time.monotonic()
-                await asyncio.sleep(min(pause_s, waiter.left_s))
+            pause_s = lease_start_s + _POLL_S - time.monotonic()  # none after a held request
+            await asyncio.sleep(min(pause_s, waiter.left_s))
 
     async def _renew_if_late(self, lock: Lock, ttl_s: float, lease_start_s: float) -> float:
         """Return the start of a new lock's lease, which may be over if the answer came late."""
@@ -220,24 +215,6 @@ class Locks:
             async with asyncio.timeout(_LEAVE_S):
                 _, fence = await self._commands.send(replace(put, params=waiter.params(0)))
                 await self._release(waiter.key, fence, _LEAVE_S)
-
-    async def _wait_for_change(self, key: str, version: int, wait_s: float) -> None:
-        pause_s = _POLL_S
-        watch = replace(
-            self._commands.request(key_path(key)),
-            params={"changed_from": version, "wait_s": wait_s},
-            wait_s=wait_s,
-            turn=None,
-            is_idempotent=False,  # the next put is the better retry
-        )
-        with self._room_to_wait() as has_room:
-            try:
-                if self.may_read and has_room:
-                    await self._commands.send(watch)
-                    pause_s = 0.05  # a node that lags behind the leader answers at once
-            except DwcpError as error:
-                self.may_read = error.status not in _REFUSED
-        await asyncio.sleep(min(pause_s, wait_s))
 
     @contextlib.contextmanager
     def _room_to_wait(self) -> Iterator[bool]:

@@ -66,7 +66,7 @@ class Logs:
             "previous_term": previous_term,
             "previous_index": previous_index,
             "epoch": epoch,
-            "failover": failover or None,  # older nodes refuse the field
+            "failover": failover,
         }
         given = {name: value for name, value in body.items() if value is not None}
         if wait == "none" and len(self._nodes.urls) > 1:
@@ -188,7 +188,6 @@ class Logs:
         }
         if trim:
             params["trim"] = "true"
-        # Older nodes ignore the header, and would refuse the parameter.
         headers = {} if sha256 is None else {"DWCP-Snapshot-SHA256": sha256}
         path = f"{_path(log)}/snapshot"
         request = Request(path, upload, params, headers, passes_silent_node=True, wait_s=wait_s)
@@ -254,9 +253,7 @@ class Logs:
                 log may have no origin until the call is repeated.
         """
         params = {"dry_run": "true"} if dry_run else {}
-        body = {"force": force}
-        if discard_empty_snapshot:  # older nodes refuse the field
-            body["discard_empty_snapshot"] = True
+        body = {"force": force, "discard_empty_snapshot": discard_empty_snapshot}
         request = Request(f"{_path(log)}/promote", body, params, wait_s=wait_s)
         return await self._nodes.ask(request)
 
@@ -267,29 +264,21 @@ class _Cursor:
     def __init__(self, from_index: int, origin: str) -> None:
         self.params: Json = {"from": from_index, "origin": origin}
         self._chosen_origin = origin
-        self._last_term: int | None = None
         self._checksum: str | None = None
 
     def advance(self, page: Json) -> list[LogEntry]:
-        if not self._is_continued_by(page):
+        if self._checksum not in (None, page["previous_checksum"]):
             text = f"entry {self.params['from'] - 1} was replaced: read again"
             raise DwcpError("Overwritten", text)
         entries = [
             LogEntry(entry["term"], entry["index"], base64.b64decode(entry["data"]))
             for entry in page["entries"]
         ]
-        if entries:
-            self._last_term = entries[-1].term
         if page["last_term"] is not None:  # an empty log may begin anywhere
-            self._checksum = page.get("next_checksum")
+            self._checksum = page["next_checksum"]
             self.params["from"] = page["next_index"]
-        self.params["origin"] = self._chosen_origin if page.get("failover") else page["origin"]
+        self.params["origin"] = self._chosen_origin if page["failover"] else page["origin"]
         return entries
-
-    def _is_continued_by(self, page: Json) -> bool:
-        if self._checksum is not None and "previous_checksum" in page:
-            return bool(self._checksum == page["previous_checksum"])
-        return self._last_term in (None, page["previous_term"])  # older nodes have no checksums
 
 
 def _path(log: str) -> str:

@@ -47,7 +47,6 @@ RETRY_S_MAX: Final = 300.0  # half the time for which a region remembers an idem
 _ANSWER_S: Final = 10.0
 _SILENCE_S: Final = 60.0
 _SLACK_S: Final = 0.01
-_FILTERS: Final = {"/state": ("where", "limit", "after"), "/watch": ("where", "type")}
 _NOT_IN_HEADER: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]")
 _BROKEN: Final = (aiohttp.ClientError, TimeoutError, ValueError)
 _UNSENT: Final = (
@@ -319,7 +318,7 @@ class Nodes:
                 tries_another |= passes_silence and error.reason == "Unreachable"
                 is_safe = is_repeatable or tries_another or _asks_for_retry(request, error)
                 if is_safe and error.status and attempt.limit_s > SILENT_S:
-                    await self.liveness.check_alternatives(self.urls[attempt.node], self.urls)
+                    await self.liveness.check_alternatives(self.urls)
                 # An urgent request should be waiting at a node at the moment when that recovers.
                 if not is_safe or not await backoff.wait(held_s if request.is_urgent else 0.0):
                     raise
@@ -338,7 +337,6 @@ class Nodes:
             and not (request.is_urgent or request.is_stream)
             and self.retry_s > 0
             and request.answer_s < self.timeout_s
-            and self.liveness.announces_progress(self.urls[0])
         )
         return request.wait_s + request.answer_s if may_redial else None
 
@@ -463,7 +461,7 @@ class Nodes:
             ),
             trace_request_ctx={"attempt": attempt},
         )
-        self.liveness.note_answer(url, response)
+        self.liveness.note_answer(url)
         if response.status < HTTPStatus.MULTIPLE_CHOICES:
             return response
         async with response:
@@ -473,11 +471,6 @@ class Nodes:
         self, request: Request, node: int, response: aiohttp.ClientResponse
     ) -> AsyncGenerator[Json, None]:
         async with response:
-            # Older nodes ignore these parameters, and would send every entity.
-            is_filtered = any(request.params.get(name) for name in _FILTERS.get(request.path, ()))
-            if is_filtered and response.headers.get("Dwcp-Filtered") != "true":
-                text = f"{response.url.origin()} cannot filter or page: upgrade it"
-                raise DwcpError("ModuleOff", text)
             on_bytes = partial(self.liveness.note_bytes, self.urls[node])
             lines = parse_lines(request.path, response, on_bytes, request.parse_line)
             async with contextlib.aclosing(lines):

@@ -248,8 +248,6 @@ class Reads:
             async for line in lines:
                 if "current_for_s" in line:
                     yield Confirmation(line["elapsed_s"], line["current_for_s"])
-                elif start is not None and "position" not in line:
-                    raise DwcpError("ModuleOff", "this node cannot resume a watch: upgrade it")
                 elif "entity" in line:
                     yield _entity(line)
                 else:

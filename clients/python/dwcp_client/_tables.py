@@ -8,7 +8,6 @@ from typing import Final, NamedTuple
 
 from ._values import Entity, Progress
 
-_OLDER_NODE_S: Final = 20.0  # a node up to 0.5.0 reports progress every 15 s
 _DRIFT: Final = 0.001  # between the rates of two machines' clocks, at most
 
 
@@ -39,11 +38,6 @@ class Currency:
         self._began_s = min(self._began_s + drift_s, time.monotonic() - self._elapsed_s)
         self.until_s = self._began_s + self._elapsed_s + confirmation.current_for_s
 
-    def note_progress(self, progress: Progress) -> None:
-        """Take in a progress line, which counts only where a node sends no confirmations."""
-        if not self.is_confirmed:
-            self.until_s = time.monotonic() + _OLDER_NODE_S if progress.caught_up else -math.inf
-
 
 class Table:
     """The result of a live query, and where its watch continues."""
@@ -70,7 +64,6 @@ class Table:
         """Take in a line of the watch, and tell whether the table should be shown."""
         self.position = event.position
         if isinstance(event, Progress):
-            self.currency.note_progress(event)
             is_news = event.caught_up and not self.is_caught_up
             self.is_caught_up |= event.caught_up
             return is_news

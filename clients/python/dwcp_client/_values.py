@@ -83,8 +83,8 @@ class Entity:
         ttl_s: Its lifetime, if it has one; not from a watch.
         expires_at_ms: When that ends, in Unix milliseconds; only from `get`.
         absence: Why there is no document: `deleted`, `expired`, `unmatched` by a watch's filter, or
-            `unheard` while a silent region may have renewed it. Empty from an older node.
-        content_etag: Like `etag`, but heartbeats leave it unchanged, except at an older node.
+            `unheard` while a silent region may have renewed it.
+        content_etag: Like `etag`, but heartbeats leave it unchanged.
     """
 
     entity: str
@@ -129,8 +129,8 @@ class Health(_HealthFields):
         node: Its name.
         is_ready: Whether it serves requests.
         modules: Each has a `health` of ok, off, degraded or failed, and a `cause`.
-        problems: Each has a `module`, `kind`, `severity`, `cause` and `remedy`. An older node
-            lists none. They are not part of the tuple, which programs may unpack.
+        problems: Each has a `module`, `kind`, `severity`, `cause` and `remedy`. They are not
+            part of the tuple, which programs may unpack.
     """
 
     problems: Sequence[Mapping[str, str]] = ()

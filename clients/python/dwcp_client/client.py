@@ -125,9 +125,8 @@ class Client(Reads, Writes, Logs):
     async def health(self) -> Health:
         """Return the health of the node that answers. To check each node, give each a client."""
         status = await self._ask("/status")
-        modules = status.get("modules", {})
-        health = Health(status["region"], status["node"], status["is_ready"], modules)
-        health.problems = status.get("problems", ())
+        health = Health(status["region"], status["node"], status["is_ready"], status["modules"])
+        health.problems = status["problems"]
         return health
 
     async def link_shapes(self) -> dict[str, dict[str, Any]]:
@@ -174,9 +173,7 @@ class Client(Reads, Writes, Logs):
             addresses: Where its nodes take links, each as `host:port`.
             is_tentative: A new region counts for no read or log until it first answers.
         """
-        body: dict[str, Any] = {"region": region, "addresses": list(addresses)}
-        if is_tentative:  # earlier releases refuse the field
-            body["is_tentative"] = True
+        body = {"region": region, "addresses": list(addresses), "is_tentative": is_tentative}
         await self._ask("/federation/join", body)
 
     async def leave(self, region: str) -> None:

@@ -30,8 +30,11 @@ class Proxy:
         faults = self.faults if is_write else self.read_faults
         fault = faults.pop(0) if faults else ""
         body = await request.read()
-        if fault == "older node":
-            error = {"reason": "InvalidChange", "message": "guarded = True: known are entity"}
+        if fault == "drop headers":
+            error = {
+                "reason": "InvalidChange",
+                "message": "guarded = True: send a header",
+            }
             return web.json_response({"error": error}, status=400)
         if fault == "behind" and "Idempotency-Key" in request.headers:
             return web.json_response({"error": {"reason": "NotYet", "message": ""}}, status=503)
@@ -84,12 +87,14 @@ async def test_a_write_whose_answer_is_lost_counts_once(proxy, fault):
         assert not proxy.faults
 
 
-@pytest.mark.long_except("faults0-60-Unreachable", "faults1-60-ModuleOff", "faults2-60-Unreachable")
+@pytest.mark.long_except(
+    "faults0-60-Unreachable", "faults1-60-InvalidChange", "faults2-60-Unreachable"
+)
 @pytest.mark.parametrize(
     ("faults", "retry_s", "reason"),
     [
-        (["older node", "hang up"], 60, "Unreachable"),
-        (["hang up", "older node"], 60, "ModuleOff"),
+        (["drop headers", "hang up"], 60, "Unreachable"),
+        (["hang up", "drop headers"], 60, "InvalidChange"),
         (["behind", "hang up"], 60, "Unreachable"),
         (["hang up"] + ["behind"] * 100, 5, "NotYet"),
         (["hang up"], 0, "Unreachable"),

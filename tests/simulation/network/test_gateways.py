@@ -36,14 +36,14 @@ class Gateway:
     redirect: int = 0
     own_answer: tuple[int, str] | None = None  # replaces all but a new session
     lines_kept: int | None = None
-    is_node_old: bool = False  # it then ignores our headers
+    drops_headers: bool = False  # those of DWCP
 
     async def handle(self, request):
         body = await request.read()
         if self.redirect:
             location = self.node.url + request.raw_path
             return web.Response(status=self.redirect, headers={"Location": location})
-        passed = ("Idem",) if self.is_node_old else ("Idem", "Dwcp")
+        passed = ("Idem",) if self.drops_headers else ("Idem", "Dwcp")
         headers = {name: text for name, text in request.headers.items() if name.startswith(passed)}
         path = quote(request.path.replace("//", "/"))
         async with self.node.client.request(
@@ -187,9 +187,7 @@ async def test_a_list_fails_if_another_nodes_part_is_cut_off(gateway, leader):
     assert "cut off" in line["error"]["message"]
 
 
-@pytest.mark.parametrize("is_node_old", [False, True])
-async def test_a_whole_list_shows_only_entities(gateway, client, is_node_old):
-    gateway.is_node_old = is_node_old
+async def test_a_whole_list_shows_only_entities(gateway, client):
     assert await listed(client.entities()) == []
     await gateway.node.write(put("a", {}), put("b", {}))
 
@@ -198,9 +196,9 @@ async def test_a_whole_list_shows_only_entities(gateway, client, is_node_old):
     assert len(await listed(get_lines(gateway.url, "/state", {}))) == 2
 
 
-@pytest.mark.parametrize("is_node_old", [False, True])
-async def test_a_normalised_path_does_not_read_another_name(gateway, client, keys, is_node_old):
-    gateway.is_node_old = is_node_old
+@pytest.mark.parametrize("drops_headers", [False, True])
+async def test_a_normalised_path_does_not_read_another_name(gateway, client, keys, drops_headers):
+    gateway.drops_headers = drops_headers
     await gateway.node.write(put("a/b", {}))
 
     await errors_of(DwcpError, client.get("a//b"), client.keys.get("a//b"))

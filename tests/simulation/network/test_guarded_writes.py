@@ -13,7 +13,7 @@ from streams import topics
 from streams.state.admin.offset_reset import accept
 from streams.state.partitions.appending.log_writer import OwnLogWriter
 from streams.state.snapshots import receipts
-from streams.state.writes import posted
+from streams.state.writes.requests import Guards
 from tests.harness.asking import increment
 from tests.harness.events import patch
 from tests.harness.memory_region import in_background
@@ -257,11 +257,13 @@ async def test_retrying_clients_count_exactly_through_moves_and_lost_answers(
     assert {(await region.document(name))["n"] for name in (*NAMES, "register")} == {20}
 
 
-async def test_an_older_node_gets_one_attempt_and_no_condition(two_nodes, monkeypatch):
-    monkeypatch.setattr(posted, "_take_guarded", lambda *_: None)
+async def test_a_write_that_loses_its_headers_gets_one_attempt_and_no_condition(
+    two_nodes, monkeypatch
+):
+    monkeypatch.setattr("streams.web.state.writing.Guards", lambda *_: Guards())
     node = two_nodes[0]
     for guard in ({"key": "k"}, {"condition": ABSENT}):
-        with pytest.raises(NodeError, match="upgrade"):
+        with pytest.raises(NodeError, match="let proxies pass it on"):
             await write_changes(node.url, [add()], NodeAccess(), **guard)
     token = (await write_changes(node.url, [add()], NodeAccess()))["token"]
 

@@ -21,7 +21,7 @@ COMPONENTS = {
     "requestBodies": "Mirrored",
     "responses": "Object Page Error AnyError",
 }
-STATUS = {"region": "a", "node": "a-0", "is_ready": True}
+STATUS = {"region": "a", "node": "a-0", "is_ready": True, "modules": {}, "problems": []}
 CALLS = {
     "read": lambda dwcp: dwcp.health(),
     "append": lambda dwcp: dwcp.append_log("journal", [(1, 1, b"")], wait="none", wait_s=0),
@@ -35,7 +35,7 @@ async def client_of_slow_nodes(node_count, delay_s, **options):
 
     async def answer(_request):
         await asyncio.sleep(delay_s if is_slow else 0)
-        return web.json_response(STATUS, headers={"Dwcp-Progress-S": "1"})
+        return web.json_response(STATUS)
 
     runner = web.ServerRunner(web.Server(answer, handler_cancellation=True), shutdown_timeout=0.1)
     await runner.setup()

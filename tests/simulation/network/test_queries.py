@@ -7,10 +7,8 @@ from urllib.parse import urlencode
 
 import pytest
 
-from dwcp.client.http import get_lines
-from schemas.errors import NodeError
 from streams.state.queries import client_table, search
-from streams.web.state import listing, routes
+from streams.web.state import listing
 from streams.worker.fetch_pace import ROUND_S
 from tests.harness.oracles.json_document import JsonDocument
 from tests.harness.simulated.web_region import WebRegion
@@ -246,17 +244,6 @@ async def test_a_bad_query_is_refused(node, query):
     status, body = await node.get(f"/state?{query}")
 
     assert (status, body["error"]["message"].partition(" = ")[0]) == (400, query.split("=")[0])
-
-
-@pytest.mark.parametrize("path", ["/state", "/watch"])
-async def test_a_node_that_ignores_filters_is_not_trusted(two_nodes, monkeypatch, path):
-    for module in (listing, routes):
-        monkeypatch.setattr(module, "FILTERED", "Other")
-
-    async with two_nodes[0].client.get(f"{path}?where=/n=1") as answer:
-        assert "upgrade it" in json.loads(await answer.text())["error"]["message"]
-    with pytest.raises(NodeError, match=f"^{two_nodes[0].url} cannot filter"):
-        await anext(get_lines(two_nodes[0].url, path, {"where": ["/n=1"]}))
 
 
 @pytest.mark.parametrize(

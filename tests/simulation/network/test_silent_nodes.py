@@ -179,17 +179,6 @@ async def test_the_watch_of_a_command_ends_when_it_is_blind(region, params, slot
         await asyncio.wait_for(watch, AIM_S)
 
 
-async def test_a_node_that_announces_nothing_keeps_the_long_limits(region, dwcp):
-    with mock.patch("dwcp_client._nodes.checking_headers", return_value={}):
-        async with following(dwcp) as yielded:
-            region.node.pause()
-            call = asyncio.create_task(dwcp.health())
-            await asyncio.sleep(9)
-            region.node.resume()
-
-            assert ((await call).node, len(yielded)) == (region.node.name, 1)
-
-
 @pytest.mark.long
 async def test_a_slow_node_keeps_its_requests_which_share_probes(region, dwcp):
     region.delay_s = 9

@@ -5,8 +5,6 @@ import contextlib
 import json
 
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import TestClient, TestServer
 from click.testing import CliRunner
 from dwcp_client import Client, DwcpError, FakeClient
 
@@ -74,21 +72,6 @@ async def test_a_node_without_the_topic_names_the_setting():
 
     assert (status, body["error"]["reason"]) == (404, "ModuleOff")
     assert "state.merged_topic: false" in body["error"]["message"]
-
-
-async def test_a_release_that_ignores_the_position_is_not_believed():
-    async def released(_):
-        return web.Response(text='{"entity": "vm-1", "type": "", "document": {}}\n')
-
-    app = web.Application()
-    app.router.add_get("/watch", released)
-    async with TestClient(TestServer(app)) as server, Client(url_of(server)) as dwcp:
-        with pytest.raises(DwcpError, match="upgrade"):
-            await first_of(dwcp.watch(start="now"))
-        done = await command(url_of(server), "--from", "now")
-
-    assert done.exit_code != 0
-    assert "vm-1" not in done.output
 
 
 async def test_a_recreated_topic_ends_a_watch_and_refuses_its_position(publishing):
