@@ -82,7 +82,7 @@ class Admission:
             if entity is not None and entity.exists and row_type_of(entity.entity_type) is None:
                 return (
                     f"the key-space {topic} has entities that no table wrote, and rows would "
-                    f"overwrite them: see `dwcp state list --prefix {prefix}`, and delete or move "
+                    f"overwrite them: see `dwcp state dump --prefix {prefix}`, and delete or move "
                     "them"
                 )
         return ""
