@@ -1,4 +1,4 @@
-"""The Python client, `dwcp.faust` and `dwcp.testing`, from their signatures and docstrings."""
+"""python.md: what services import, from its signatures and docstrings."""
 
 import ast
 import inspect
@@ -14,6 +14,8 @@ import faust
 
 import dwcp.faust
 import dwcp.testing
+from connectors.encryption import Encryption
+from connectors.producer import ProducerSettings, StateProducer
 from streams.service_logs.reader import Accepted
 from tests.harness.reference._markdown import fenced, prose
 from tests.harness.repository import ROOT
@@ -27,6 +29,12 @@ _ITEM = re.compile(r"^(\*{0,2}\w+): ", re.MULTILINE)
 _MODULE = re.compile(r"\b(?:[a-z_]+\.)+(?=[A-Z]|datetime\b)")
 _ALIAS = re.compile(r"\b(Document|OnStale|Wait)\b")
 _LINE_CHARS = 100
+# The other public methods of these classes serve nodes.
+_FOR_SERVICES = {
+    StateProducer: ("put", "delete", "patch", "add", "insert", "discard", "concurrent", "flush"),
+    ProducerSettings: (),
+    Encryption: ("encrypt", "decrypt", "open_document"),
+}
 
 
 class Docstring(NamedTuple):
@@ -86,15 +94,19 @@ def _attributes(kind: type, docstring: Docstring) -> Iterator[str]:
 
 
 def _methods(owner: str, kind: type, inherited_from: type = object) -> Iterator[str]:
-    for name, method in methods_of(kind, inherited_from).items():
-        keyword = "async def" if inspect.iscoroutinefunction(method) else "def"
-        definition = _definition(method)
-        result = ast.unparse(definition.returns)
-        if hasattr(method, "__wrapped__"):  # by `asynccontextmanager`
-            result = result.replace("AsyncIterator", "AsyncContextManager")
-        yield f"### {owner}.{name}"
-        yield _signature(f"{keyword} {name}", definition, f" -> {result}")
-        yield from _description(Docstring.of(method))
+    for method in methods_of(kind, inherited_from).values():
+        yield from _method(owner, method)
+
+
+def _method(owner: str, method: Callable[..., Any]) -> Iterator[str]:
+    keyword = "async def" if inspect.iscoroutinefunction(method) else "def"
+    definition = _definition(method)
+    result = ast.unparse(definition.returns)
+    if hasattr(method, "__wrapped__"):  # by `asynccontextmanager`
+        result = result.replace("AsyncIterator", "AsyncContextManager")
+    yield f"### {owner}.{method.__name__}"
+    yield _signature(f"{keyword} {method.__name__}", definition, f" -> {result}")
+    yield from _description(Docstring.of(method))
 
 
 def _definition(method: Callable[..., Any]) -> Any:
@@ -175,6 +187,13 @@ def _faust() -> Iterator[str]:
     yield from _class(Accepted)
 
 
+def _kafka() -> Iterator[str]:
+    for kind, names in _FOR_SERVICES.items():
+        yield from _class(kind)
+        for name in names:
+            yield from _method(kind.__name__, getattr(kind, name))
+
+
 def _testing() -> Iterator[str]:
     members = {name: getattr(dwcp.testing, name) for name in dwcp.testing.__all__}
     for name, member in reversed(members.items()):  # the fixtures first
@@ -200,5 +219,6 @@ PARTS = {
     "results": partial(_joined, _results),
     "fake": partial(_joined, _fake),
     "faust": partial(_joined, _faust),
+    "kafka": partial(_joined, _kafka),
     "testing": partial(_joined, _testing),
 }
