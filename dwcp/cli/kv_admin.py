@@ -100,8 +100,6 @@ def _waiters(lock: "HeldLock") -> str:
     parts = [f"{_holder(waiter['holder'])} ({waiter['waited_s']:,.0f} s)" for waiter in first]
     if len(waiters) > len(first):
         parts.append(f"{len(waiters) - len(first):,} more")
-    if lock["maybe_waiting"]:
-        parts.append(f"perhaps {lock['maybe_waiting']} refused earlier")
     return ", ".join(parts) or "none"
 
 

@@ -44,9 +44,6 @@ async def groups_with_waiters(nodes: NodeClient) -> list[ConsensusGroup]:
     groups: list[ConsensusGroup] = answer["groups"]
     if not groups:
         raise UnavailableError("this node is in no consensus group: ask one with consensus.enabled")
-    for group in groups:
-        group.setdefault("is_confirmed", False)
-        group.setdefault("waiters_unknown", "this node's release does not list them: upgrade it")
     return groups
 
 
@@ -121,21 +118,13 @@ class DumpLoader:
     async def _stored_values(self, keys: Sequence[DumpedKey]) -> dict[str, object]:
         stored: dict[str, object] = {}
 
-        async def read(key: DumpedKey) -> None:
-            stored[key.name] = (await self._commands.get(key.name)).value
-
         async def scan(prefix: str) -> None:
             async for name, content in self._commands.scan(prefix):
                 stored[name] = content.value
 
         # A list that spans key-spaces needs the leaders of all groups, even the local one's.
         prefixes = {key.name.partition("/")[0] + "/" for key in keys}
-        try:
-            await for_each(sorted(prefixes), scan, _CALLS_AT_ONCE)
-        except ClientError as error:
-            if error.reason != "ModuleOff":  # releases up to 0.4.0 cannot list keys
-                raise
-            await self._for_each("comparing", keys, read)
+        await for_each(sorted(prefixes), scan, _CALLS_AT_ONCE)
         return stored
 
     def _note_existing(self, key: DumpedKey, value: object) -> None:
@@ -149,7 +138,7 @@ class DumpLoader:
         status = await self._nodes.ask(self._commands.request("/status"))
         group_of = {key.name: spaces.place(key.name).group_name for key in absent}
         excess: Counter[str] = Counter()
-        for usage in status.get("consensus_usage", ()):  # releases up to 0.4.0 do not tell
+        for usage in status["consensus_usage"]:
             chars = sum(key.chars for key in absent if group_of[key.name] == usage["group"])
             excess[usage["group"]] = usage["used_chars"] + chars - usage["limit_chars"]
         for name, group in group_of.items():

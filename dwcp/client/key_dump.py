@@ -85,6 +85,6 @@ def _why_skipped(name: str, *, has_lease: bool) -> str:
         return "a lock or a key with a lease, which would never expire here"
     if name.startswith(ACCOUNTS):
         return "an account of resources, which only its region's nodes write"
-    if name == EPOCHS_KEY:  # a release up to 0.4.0 prints it for a newer log
+    if name == EPOCHS_KEY:  # a dump of release 0.4.0 may have it
         return "the former log's own numbering"
     return ""

@@ -247,7 +247,6 @@ _PLACES: Final = {
         "changes per POST; more get 400",
     ),
     "http.where": ("streams.state.queries.filters:WHERE_MAX", "`where` parameters; more get 400"),
-    "http.page": ("streams.web.state.listing:PAGE_MAX", "largest `limit` sent to other nodes"),
     "http.ttl_s": ("schemas.lifetimes:TTL_S_MAX", "lifetime of an entity; a longer one gets 400"),
     "http.idempotency_key_chars": (
         "streams.web.api.state_writes:KEY_CHARS_MAX",

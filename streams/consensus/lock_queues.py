@@ -1,7 +1,7 @@
 """The order in which waiters get each lock. Pure: the time is handed in.
 
 Only a group's leader keeps queues, and none is in the log: a waiter whose turn has come takes the
-lock with an ordinary put, which every release applies alike. So a queue never decides who holds a
+lock with an ordinary put. So a queue never decides who holds a
 lock, only who may try. Waiters repeat their tickets, from which the next leader rebuilds the order.
 """
 
@@ -57,12 +57,12 @@ class LockQueues:
             return None
         queue = self._queues.setdefault(key, [])
         if ticket is None:
-            ticket = self.next_ticket(key, now_us)
+            ticket = self._next_ticket(key, now_us)
         waiter = self._waiters[key, name] = Waiter(ticket, name, kept_until_s=0.0)
         bisect.insort(queue, waiter)
         return waiter
 
-    def next_ticket(self, key: str, now_us: int) -> int:
+    def _next_ticket(self, key: str, now_us: int) -> int:
         """Return a ticket behind all others, even if the former leader's clock was ahead."""
         queue = self._queues.get(key)
         return max(now_us, queue[-1].ticket + 1) if queue else now_us

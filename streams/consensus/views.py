@@ -49,7 +49,7 @@ class HeldLock(TypedDict):
     waiters: NotRequired[list[LockWaiter]]
     """In the order of their turns; absent unless they are asked for and known"""
     maybe_waiting: NotRequired[int]
-    """With `waiters`: recently refused clients that do not say whether they wait"""
+    """With `waiters`: always 0, for the commands of 0.8.0"""
 
 
 class ConsensusGroup(TypedDict):

@@ -84,8 +84,6 @@ class LeaderCalls:
         """See `RemoteLeaders`."""
         reply = await self._send(url, f"/consensus?waiters=true&group={group}")
         groups: list[ConsensusGroup] = reply["groups"] if reply else []
-        if any("is_confirmed" not in described for described in groups):
-            raise LeaderError("the leader's release does not list them: upgrade it")
         return next((described for described in groups if described["is_confirmed"]), None)
 
     async def _take(self, url: str, path: str, put: Command, lock: LockRequest) -> Any:

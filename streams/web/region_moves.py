@@ -1,4 +1,4 @@
-"""Lists and cancels moves at a region's other nodes, by requests that every release takes."""
+"""Lists and cancels moves at a region's other nodes."""
 
 import asyncio
 from collections.abc import Callable, Sequence

@@ -38,7 +38,7 @@ class RemoteLeaders(Protocol):
         """Return a page of one group's keys."""
 
     async def describe(self, group: str, url: str) -> ConsensusGroup | None:
-        """Return a group with its waiters, if that node's release lists them."""
+        """Return a group with its waiters."""
 
 
 async def at_leader(

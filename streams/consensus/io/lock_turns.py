@@ -4,7 +4,7 @@ A waiter sends the put that takes the lock, again and again. The leader holds th
 while, and passes the put to the log when the waiter is first and the lock is free or being
 released. Otherwise it answers `Conflict` with a ticket, and writes nothing.
 
-A put that names no waiter has a turn too: see `plain_waiters`. Only the log refuses such a put.
+A put that names no waiter has no turn, and goes to the log at once.
 """
 
 import asyncio
@@ -18,7 +18,6 @@ from connectors.timing import wait_for_event
 from streams.consensus.agent import GroupAgent
 from streams.consensus.lock_queues import LockQueues, Waiter
 from streams.consensus.machine import Answer, Command
-from streams.consensus.plain_waiters import POLLER_S, PlainWaiters
 from streams.consensus.views import ConsensusGroup, HeldLock, LockWaiter
 
 HOLD_S_MAX: Final = 5.0
@@ -32,7 +31,6 @@ ALL_RETURNED_S: Final = 12.0
 """By then a waiter has given up its request to a former leader that fell silent."""
 LOOK_S: Final = 0.25
 HELD_PER_LOCK_MAX: Final = 96  # those further back poll, so that the first ones are always held
-PLAIN_HELD_MAX: Final = 16  # they count as writes, and must leave room for renewals
 TICK_S: Final = 0.001  # a loop's timers are no finer, and would fire before their time
 _HOLDER_CHARS_MAX: Final = 200
 _ASKS_AGAIN: Final = ("Conflict", "SessionExpired")
@@ -103,8 +101,6 @@ class LockTurns:
     def __init__(self) -> None:
         self._queues = LockQueues()
         self._requests: dict[tuple[str, str], LockRequest] = {}
-        self._plain = PlainWaiters()
-        self._plain_held_count = 0
 
     def ask(
         self, agent: GroupAgent, command: Command, request: LockRequest | None, answer_s: float
@@ -112,8 +108,6 @@ class LockTurns:
         """As `GroupAgent.ask`, but keep the order of turns if the command takes or frees a lock."""
         if request is not None:
             return self._take(agent, command, request, answer_s)
-        if command.takes_lock:
-            return self._take_plainly(agent, command, answer_s)
         if command.operation == "put" and command.value is None:
             return self._release(agent, command, answer_s)
         return agent.ask(command, answer_s)
@@ -138,9 +132,9 @@ class LockTurns:
                 waited_s = max(0.0, round(time.time() - waiter.ticket / 1e6, 1))
                 waiters = locks.setdefault(key, unleased).setdefault("waiters", [])
                 waiters.append(LockWaiter(holder=waiter.holder, waited_s=waited_s))
-        for key, lock in locks.items():
+        for lock in locks.values():
             lock.setdefault("waiters", [])
-            lock["maybe_waiting"] = self._plain.expected_count(key, now_s)
+            lock["maybe_waiting"] = 0  # `dwcp kv locks` of 0.8.0 reads it
         return group | {"locks": list(locks.values()), "waiters_unknown": ""}
 
     async def _take(
@@ -175,65 +169,16 @@ class LockTurns:
                 del self._requests[place]
                 self._keep_or_leave(key, waiter, request, answer)
 
-    async def _take_plainly(
-        self, agent: GroupAgent, command: Command, answer_s: float
-    ) -> Answer | None:
-        """As `GroupAgent.ask`, for a put that takes a lock and names no waiter."""
-        deadline_s = time.monotonic() + answer_s
-        if agent.has_applied(command):
-            return await agent.ask(command, answer_s)
-        if self._plain_held_count < PLAIN_HELD_MAX:
-            await self._give_way(agent, command, min(POLLER_S, answer_s / 2))
-        answer = await agent.ask(command, deadline_s - time.monotonic())
-        if answer is not None and answer.refusal == "Conflict":
-            ticket = self._queues.next_ticket(command.key, time.time_ns() // 1_000)
-            self._plain.note_refused(command, ticket, time.monotonic())
-        elif answer is not None and not answer.refusal:
-            self._plain.note_taken(command, time.monotonic())
-        return answer
-
     async def _release(self, agent: GroupAgent, command: Command, answer_s: float) -> Answer | None:
         """As `GroupAgent.ask`, for a delete. The next waiter's put goes into the same entry."""
         request = self._first_request(command.key)
-        if (
-            request is not None
-            and command.expected in (None, agent.look(command.key)[0].version)
-            and not self._plain.is_any_ahead(command.key, request.ticket, time.monotonic())
-        ):
+        version = agent.look(command.key)[0].version
+        if request is not None and command.expected in (None, version):
             request.is_invited = True
             request.woken.set()  # it runs once the delete is submitted, and before the log's writer
         answer = await agent.ask(command, answer_s)
-        self._look_if_free(agent, command.key)
         self._wake_first(command.key)
         return answer
-
-    def _look_if_free(self, agent: GroupAgent, key: str) -> bool:
-        """Tell whether a lock is free. If so, its plain waiters have to return now."""
-        is_free = not agent.look(key)[0].version
-        if is_free:
-            self._plain.note_free(key, time.monotonic())
-        return is_free
-
-    async def _give_way(self, agent: GroupAgent, put: Command, hold_s: float) -> None:
-        """Hold a plain put back while its lock is free, and it is another client's turn."""
-        until_s = time.monotonic() + hold_s
-        self._plain_held_count += 1
-        try:
-            while time.monotonic() < until_s and self._would_overtake(agent, put):
-                await wait_for_event(agent.changed, min(LOOK_S, hold_s))
-        finally:
-            self._plain_held_count -= 1
-
-    def _would_overtake(self, agent: GroupAgent, put: Command) -> bool:
-        """Without a queue, plain puts just race: their key may be no lock that anyone waits for."""
-        now_s = time.monotonic()
-        first = self._queues.first(put.key, now_s)
-        if first is None or not self._look_if_free(agent, put.key):
-            return False
-        ticket = self._plain.ticket(put)
-        if ticket is None or first.ticket < ticket:
-            return True
-        return self._plain.is_any_ahead(put.key, ticket, now_s)
 
     async def _wait_for_turn(
         self, agent: GroupAgent, key: str, waiter: Waiter, request: LockRequest
@@ -244,10 +189,7 @@ class LockTurns:
                 return False
             now_s = time.monotonic()
             is_first = self._queues.first(key, now_s) is waiter
-            is_free = request.is_invited or (
-                self._look_if_free(agent, key)
-                and not self._plain.is_any_ahead(key, waiter.ticket, now_s)
-            )
+            is_free = request.is_invited or not agent.look(key)[0].version
             if now_s >= request.gives_up_s:
                 return is_first  # the log has the last word
             if is_first and not request.is_fresh:

@@ -11,7 +11,7 @@ from schemas.written_changes import Content, Dump, check_form
 from streams.state.writes.requests import Change, Guards, WriteRequest
 
 GUARDED: Final = "guarded"
-"""A field of a change. Release 0.3.0 ignores a key or condition, but refuses an unknown field."""
+"""A field of a change that announces a key or condition, in case a proxy drops the header."""
 
 
 def request_of(

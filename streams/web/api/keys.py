@@ -98,7 +98,7 @@ class WaiterQuery(Query):
 
 
 class WaiterHeaders(Headers):
-    """A header, because a node up to 0.4.0 does not forward it, and could not wait so long."""
+    """How long a waiter's request may be held."""
 
     prefer: str = Field("", alias="Prefer")
     """`wait=5` lets the node hold a waiter's request for up to 5 s"""

@@ -64,14 +64,6 @@ def lists_of(model: type[BaseModel]) -> frozenset[str]:
 
 
 @functools.cache
-def flags_of(model: type[BaseModel]) -> frozenset[str]:
-    """Return the names of the fields that are true or false."""
-    root = _schema_of(model)
-    fields = root["properties"]
-    return frozenset(name for name in fields if _plain(fields[name], root).get("type") == "boolean")
-
-
-@functools.cache
 def _schema_of(model: type[BaseModel]) -> Schema:
     return model.model_json_schema()
 

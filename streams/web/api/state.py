@@ -217,8 +217,8 @@ class EntityRead(_Named, _Read):
     """An entity. `staleness_s` bounds the age of the answer, and is null if unknown."""
 
     version: WriteVersion
-    etag: NotRequired[str]
-    """For If-Match, quotes included; absent if the entity's owner is older than 0.4.0"""
+    etag: str
+    """For If-Match, quotes included"""
     ttl_s: NotRequired[float]
     expires_at_ms: NotRequired[int]
     content_etag: NotRequired[str]
@@ -237,10 +237,10 @@ class EntityAbsentError(Error, _Read):
 _NOT_FRESH: Final = refusal(
     "`NotYet`: the token or bound is not met. `PartitionNotHeld`: ask again"
 )
-_UNFILTERED: Final = "A node without this header has ignored `where`, `limit` and `after`"
+_OF_FILTERED: Final = "Always true. Clients of 0.8.0 look for it"
 _FILTERED: Final = {
     "Dwcp-Filtered": Annotated[
-        str, WithJsonSchema({"type": "string", "enum": ["true"], "description": _UNFILTERED})
+        str, WithJsonSchema({"type": "string", "enum": ["true"], "description": _OF_FILTERED})
     ]
 }
 _ETAG: Final = {"ETag": Annotated[str, Field(description="For If-Match")]}

@@ -46,8 +46,7 @@ class _AnyChange(TypedDict, total=False):
     event_time: str
     """When the event happened, in RFC 3339. The later event wins, whatever the order of sending"""
     guarded: Literal[True]
-    """Makes a node refuse the change if it would ignore Idempotency-Key, If-Match or
-    If-None-Match"""
+    """Makes a node refuse the change unless Idempotency-Key, If-Match or If-None-Match arrives"""
 
 
 class Change(_AnyChange, total=False):

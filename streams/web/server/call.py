@@ -11,11 +11,10 @@ from typing import Any, Final, Generic, Self
 
 from aiohttp import web
 from multidict import MultiMapping
-from yarl import URL
 
-from streams.web.api.fields import NO, YES, Fields
+from streams.web.api.fields import YES, Fields
 from streams.web.api.operation import B_co, DryRun, H_co, Operation, Q_co, RawBody, Urgency
-from streams.web.api.parsing import flags_of, lists_of, names_of, parse
+from streams.web.api.parsing import lists_of, names_of, parse
 from streams.web.server.body import buffered_bytes, chunks_of, decode
 from streams.web.server.connection import Connection
 
@@ -35,7 +34,7 @@ class Call(Generic[Q_co, B_co, H_co]):
     Attributes:
         request: For preparing a streamed answer.
         path: The variable segments.
-        given_url: As the client has spelled it; forward `url` instead.
+        url: The path and query, to forward.
         is_forwarded: A node of this region has sent it, so it is not forwarded again.
         buffered_bytes: How much of the body may be in memory before it is read.
         is_small: The body is known to be no larger than a lock's.
@@ -75,15 +74,15 @@ class Call(Generic[Q_co, B_co, H_co]):
         self.is_forwarded = FORWARDED in request.headers
         self.buffered_bytes = buffered_bytes(request)
         self.is_small = self.buffered_bytes <= SMALL_BYTES_MAX
-        self.given_url = url = request.rel_url
+        self.url = url = request.rel_url
         if url.raw_query_string and operation.dry_run is DryRun.IN_URL:
             self.is_dry_run = any(text.lower() in YES for text in url.query.getall("dry_run", ()))
 
     def parse(self) -> None:
         """Set `query`, `headers` and `body`; raises `InvalidChangeError`."""
         operation = self.operation
-        if self.given_url.raw_query_string:
-            self.query = _parse_query(operation, self.given_url.query)
+        if self.url.raw_query_string:
+            self.query = _parse_query(operation, self.url.query)
         else:
             self.query = _defaults(operation.query)
         sent = self.request.headers
@@ -123,20 +122,12 @@ class Call(Generic[Q_co, B_co, H_co]):
         """Yield a `STREAMED` body as it arrives. One that is cut off raises an error."""
         return chunks_of(self.request)
 
-    @property
-    def url(self) -> URL:
-        """The path and query to forward. An older node understands only `true` and `false`."""
-        flags = flags_of(self.operation.query) | {"dry_run"}
-        given = list(self.given_url.query.items())
-        spelled = [(name, _canonical(text) if name in flags else text) for name, text in given]
-        return self.given_url if spelled == given else self.given_url.with_query(spelled)
-
     def with_query(self, **changes: Any) -> Self:
         """Return a copy to forward with other parameters; None leaves one out."""
-        kept = [(name, text) for name, text in self.given_url.query.items() if name not in changes]
-        url = self.given_url.with_query([*kept, *spell_query(changes)])
+        kept = [(name, text) for name, text in self.url.query.items() if name not in changes]
+        url = self.url.with_query([*kept, *spell_query(changes)])
         changed = copy.copy(self)
-        changed.given_url = url
+        changed.url = url
         changed.query = _parse_query(self.operation, url.query)
         return changed
 
@@ -193,15 +184,11 @@ class Call(Generic[Q_co, B_co, H_co]):
 
 
 def spell_query(query: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yield parameters as nodes of all releases read them. A list repeats its name."""
+    """Yield parameters as text. A list repeats its name."""
     for name, given in query.items():
         for value in given if isinstance(given, list | tuple) else [given]:
             if value is not None:
                 yield name, json.dumps(value) if isinstance(value, bool) else str(value)
-
-
-def _canonical(flag: str) -> str:
-    return json.dumps(flag.lower() in YES) if flag.lower() in YES + NO else flag
 
 
 @cache

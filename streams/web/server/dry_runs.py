@@ -1,7 +1,7 @@
 """Recognises a request for a dry run, so that no route carries it out by mistake.
 
 An operation takes a dry run in one place and under one name, or not at all. Every other way of
-asking is refused. Honouring it would teach a name that a node of an older release ignores.
+asking is refused.
 """
 
 import contextlib

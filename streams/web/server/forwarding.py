@@ -39,8 +39,8 @@ from streams.web.server.wanted import Addressee, WantedAnswers
 
 log = structlog.get_logger(__name__)
 
-MET: Final = "Dwcp-Demands-Met"  # of a list; older releases ignore its token and bound
-FILTERED: Final = "Dwcp-Filtered"  # of a list or watch; they ignore `where` and pages, too
+MET: Final = "Dwcp-Demands-Met"  # nodes of 0.8.0 refuse a list without it
+FILTERED: Final = "Dwcp-Filtered"  # nodes and clients of 0.8.0 refuse a query without it
 PARTITIONS: Final = "partitions"
 CONNECT_S: Final = 3.0
 SILENCE_S: Final = 30.0  # watches say something every 15 s
@@ -237,8 +237,6 @@ class Forwarder:
             async with self._ask_region(region, call) as answer:
                 if not answer.ok:
                     return _passed_on(answer, await answer.read())
-                if MET not in answer.headers:
-                    raise NotYetError(f"region {region} is ahead, but too old to list: upgrade it")
                 response = await begin_lines(call, {FILTERED: "true"})
                 async for line in read_lines(answer):
                     await response.write(line)
@@ -266,7 +264,7 @@ class Forwarder:
         return owner.url if owner is not None and self._neighbours.is_other(owner) else ""
 
     async def post(
-        self, url: str, body: dict[str, Any], headers: Mapping[str, str] | None = None
+        self, url: str, body: dict[str, Any], headers: Mapping[str, str], *, is_dry_run: bool
     ) -> tuple[int, dict[str, Any]] | None:
         """Return another node's answer to changes; None when it has written none and never will.
 
@@ -274,9 +272,10 @@ class Forwarder:
             OutcomeUnknownError: Its answer never came.
         """
         sent = asyncio.Event()
+        path = "/state?dry_run=true" if is_dry_run else "/state"
         try:
             async with self._ask_node(
-                Addressee(url), "POST", "/state", json=body, headers=headers, trace_request_ctx=sent
+                Addressee(url), "POST", path, json=body, headers=headers, trace_request_ctx=sent
             ) as answer:
                 found: dict[str, Any] = await answer.json()
             is_unwritten = not answer.ok and found["error"]["reason"] in _UNWRITTEN
@@ -328,14 +327,12 @@ class Forwarder:
         call: Call,
         partitions: Iterable[int],
         *,
-        is_filtered: bool = False,
         on_begun: Callable[[], None] = lambda: None,
     ) -> AsyncGenerator[bytes, None]:
         """Yield the lines that another node gives for some of its partitions.
 
         Raises:
-            NodeError: It cannot be reached, refuses, ends its lines with an error, or is too old
-                for a request that `is_filtered`.
+            NodeError: It cannot be reached, refuses, or ends its lines with an error.
         """
         params = call.url.update_query({PARTITIONS: ",".join(map(str, partitions))}).query
         try:
@@ -350,8 +347,6 @@ class Forwarder:
                     is_away = _is_not_held(answer.status, await answer.read())
                     kind = OwnerAwayError if is_away else NodeError
                     raise kind(f"{url}: {await answer.text()}")
-                if is_filtered and FILTERED not in answer.headers:
-                    raise NodeError(f"{url} cannot filter or page: upgrade it")
                 on_begun()
                 async for line in read_lines(answer):
                     if line.startswith(b'{"error":'):

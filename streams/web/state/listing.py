@@ -29,9 +29,8 @@ from streams.web.api.state import ListQuery
 from streams.web.server.call import Call
 from streams.web.server.forwarding import FILTERED, MET, OwnerAwayError
 from streams.web.server.lines import begin_lines, end_marker, error_line
-from streams.web.state.reading import CHECK_PREFIX, Holders, RegionReader
+from streams.web.state.reading import Holders, RegionReader
 
-PAGE_MAX: Final = 10_000
 _ID: Final = re.compile(rb'\{"entity": ?("(?:[^"\\]|\\.)*")')  # begins every line
 
 _Lines = AsyncGenerator[bytes, None]
@@ -42,9 +41,9 @@ class Listing:
 
     def __init__(self, call: Call[ListQuery], reader: RegionReader, search: Search) -> None:
         query = call.query
-        # An older node would take a client's `dry_run` for a check, and passes one on to us.
+        # Another node would take a client's `dry_run` for a check.
         self._call = call.with_query(dry_run=None) if query.dry_run else call
-        self._is_check = call.is_forwarded and any(query.dry_run) and query.prefix == CHECK_PREFIX
+        self._is_check = call.is_forwarded and any(query.dry_run)
         self._reader = reader
         self._view = reader.view
         self._forwarder = reader.forwarder
@@ -52,11 +51,6 @@ class Listing:
         self._filter = Filter.parse(query.prefix, query.type, query.where)
         self._limit = query.limit
         self._after = query.after if query.limit is None else query.after or ""
-
-    @property
-    def is_query(self) -> bool:
-        """Whether it has parameters that release 0.3.0 ignores."""
-        return bool(self._filter.where) or self._after is not None
 
     async def answer(self) -> web.StreamResponse:
         """Write the lines of our partitions, and of those that other nodes hold."""
@@ -67,7 +61,8 @@ class Listing:
             return await self._forwarder.lines_from(ahead, self._call)
         response = await begin_lines(self._call, {MET: "true", FILTERED: "true"})
         async with contextlib.AsyncExitStack() as stack:
-            if self.is_query and self._call.is_forwarded:
+            may_scan = bool(self._filter.where) or self._after is not None
+            if may_scan and self._call.is_forwarded:
                 stack.callback(asyncio.ensure_future(_keep_alive(response)).cancel)
             sources = [self._own_lines(states, self._after)]
             sources += map(self._lines_of_owners, elsewhere.values())
@@ -137,10 +132,8 @@ class Listing:
             await self._reader.meet(self._call, Holders(here, {}))
             sources.append(self._own_lines([*map(self._reader.freshness.state, here)], after))
         call = self._call.with_query(after=after)  # an empty `after` orders, too
-        if self._limit is not None and self._limit > PAGE_MAX:
-            call = call.with_query(limit=None)  # release 0.4.0 would refuse it; we stop reading
         for url, theirs in self._forwarder.plan(call, set(partitions) - here).items():
-            sources.append(self._forwarder.lines(url, call, theirs, is_filtered=self.is_query))
+            sources.append(self._forwarder.lines(url, call, theirs))
         return sources
 
     async def _write(self, lines: _Lines, response: web.StreamResponse) -> bytes:

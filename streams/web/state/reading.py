@@ -20,7 +20,6 @@ from streams.web.server.call import REGION, Call
 from streams.web.server.forwarding import PARTITIONS, Forwarder
 from streams.web.server.statuses import AnsweredError
 
-CHECK_PREFIX: Final = "\0"
 _ANY_ETAG: Final = "*"
 _LISTED_ETAG: Final = re.compile(r'(?:W/)?"[^"]*"')
 
@@ -108,18 +107,17 @@ class RegionReader:
     async def _meet_at(
         self, url: str, call: _FilterCall, partitions: list[int], demands: Demands
     ) -> str | None:
-        """Ask for a dry run of the list. An older node lists, and the prefix keeps that short."""
+        """Ask for a dry run of the list."""
         query = {
             PARTITIONS: ",".join(map(str, partitions)),
             "on_stale": demands.on_stale,
             "dry_run": "true",
-            "prefix": CHECK_PREFIX,
-            "limit": "1",  # release 0.4.0 refuses a large one
+            "prefix": "\0",  # without it, 0.8.0 lists
         }
         target = call.url.update_query(query).raw_query_string
         try:
-            status, body = await self.forwarder.ask(f"{url}/state?{target}")
-            answer = json.loads(body.partition(b"\n")[0] or b"{}")
+            _, body = await self.forwarder.ask(f"{url}/state?{target}")
+            answer = json.loads(body)
         except (NodeError, ValueError) as error:
             raise PartitionNotHeldError(f"partition {partitions[0]}: {error}") from error
         match answer:
@@ -127,10 +125,5 @@ class RegionReader:
                 raise NotYetError(message)
             case {"error": {"message": message}} | {"error": message}:
                 raise PartitionNotHeldError(message)
-        if "ahead" not in answer:
-            raise NotYetError(
-                f"{url} cannot keep a token or bound for lists and watches (HTTP {status}): "
-                "upgrade it, or use on_stale=serve"
-            )
         ahead: str | None = answer["ahead"]
         return ahead

@@ -99,13 +99,7 @@ class StateRoutes:
             return self._reader.holders(call, self._reader.view.store.partitions)
 
         def lines_at(url: str, on_begun: Callable[[], None]) -> AsyncGenerator[bytes, None]:
-            return self.forwarder.lines(
-                url,
-                call,
-                holders.elsewhere[url],
-                is_filtered=not wanted.is_by_id,
-                on_begun=on_begun,
-            )
+            return self.forwarder.lines(url, call, holders.elsewhere[url], on_begun=on_begun)
 
         holders = await self.forwarder.read(call, plan)
         next_move = self.forwarder.moves.next()

@@ -20,7 +20,7 @@ from streams.web.api.state_writes import LogPlace, Written
 from streams.web.server.statuses import AnsweredError, status_of
 
 _UNKNOWN: Final = OutcomeUnknownError().reason
-# What older releases, which list nothing, answer before they write.
+# A node gives these before it writes, and then need not list the changes.
 _BEFORE_WRITING: Final = ("BodyTooLarge", "ClockTooFar", "InvalidChange", "NotYet")
 _LISTED_MAX: Final = 20
 

@@ -286,7 +286,7 @@ GUARDS: Final = {
     ),
     Mutant(
         "tickets ignore that the former leader's clock was ahead",
-        "streams.consensus.lock_queues:LockQueues.next_ticket",
+        "streams.consensus.lock_queues:LockQueues._next_ticket",
         "max(now_us, queue[-1].ticket + 1)",
         "now_us",
     ): GuardTest(

@@ -11,8 +11,7 @@ from yarl import URL
 
 from schemas.errors import InvalidChangeError
 from streams.ownership.assignment import Owner
-from streams.web.api.fields import Flag, Query
-from streams.web.api.operation import Answerer, BodyLimit, DryRun, Operation, Queue, RawBody
+from streams.web.api.operation import Answerer, BodyLimit, Operation, Queue, RawBody
 from streams.web.server.dispatcher import bind
 from streams.web.server.forwarding import Forwarder, Neighbours
 from streams.web.server.statuses import json_error
@@ -76,25 +75,6 @@ async def test_senders_that_fall_silent_keep_no_other_body_from_being_read():
             assert (await client.post("/a", data=zeros(2 << 20))).status == 400
 
         assert {answer.status for answer in await silent} == {408}
-
-
-async def test_flags_are_forwarded_as_older_nodes_read_them():
-    class Search(Query):
-        deleted: Flag = False
-        prefix: str = ""
-
-    async def show(call):
-        return [call.is_dry_run, str(call.url), str(call.with_query(prefix=None, rows=True).url)]
-
-    operation = Operation("POST", "/a", "", query=Search, dry_run=DryRun.IN_URL)
-    async with serving(operation, show) as client:
-        answer = await client.post("/a?deleted=True&prefix=on&dry_run=1")
-
-        assert await answer.json() == [
-            True,
-            "/a?deleted=true&prefix=on&dry_run=true",
-            "/a?deleted=true&dry_run=true&rows=true",
-        ]
 
 
 async def test_a_node_that_refuses_is_not_left_out_of_all():

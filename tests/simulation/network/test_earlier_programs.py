@@ -2,12 +2,9 @@
 
 import asyncio
 import json
-from collections import Counter
-from random import Random
 
 import pytest
 from click.testing import CliRunner
-from dwcp_client import Client
 
 from connectors.log import NewRecord
 from connectors.memory import MemoryLog
@@ -22,9 +19,6 @@ from tests.harness.simulated import topology
 from tests.harness.simulated.topology import simulated
 from tests.harness.simulated.web_region import WebRegion
 from tests.harness.web_node import hear
-
-LOCK = "/kv/locks/a"
-REST_S = 0.1  # without it, 0.4.0 gives a lock to its last holder again
 
 
 @pytest.mark.parametrize("key", [None, "once"])
@@ -106,52 +100,6 @@ async def test_a_reader_of_the_replica_topic_that_skips_duplicates_gets_the_orig
             next_offset = offset + 1
 
     assert values == [record.value for record in federation["a"].records(topics.STATE)]
-
-
-async def lock_with_plain_puts(node, name, work):
-    """Take the lock again and again, as the clients up to 0.4.0 do."""
-    _, session = await node.post("/sessions/locks")
-    dice, sequence = Random(name), 0
-    while True:
-        sequence += 1
-        take = {"value": name, "expected": 0, "ttl_ms": 30_000}
-        status, answer = await node.post(LOCK, take | session | {"sequence": sequence})
-        assert answer["version"], "a free lock was refused"
-        if status == 200:
-            await work(name)
-            await node.post(LOCK, {"value": None, "expected": answer["version"]})
-            await asyncio.sleep(REST_S)
-        else:
-            await node.get(f"{LOCK}?changed_from={answer['version']}&wait_s=20")
-            await asyncio.sleep(dice.uniform(0.04, 0.06))
-
-
-async def lock_with_the_client(node, name, work):
-    async with Client(node.url) as client:
-        while True:
-            async with client.keys.lock("a"):
-                await work(name)
-            await asyncio.sleep(REST_S)
-
-
-async def test_clients_of_both_kinds_get_a_busy_lock(nodes):
-    turns = Counter()
-
-    async def work(name):
-        turns[name] += 1
-        await asyncio.sleep(0.2)
-
-    workers = []
-    for number, node in enumerate(nodes):
-        workers.append(node.spawn(lock_with_the_client(node, f"client-{number}", work)))
-        workers.append(node.spawn(lock_with_plain_puts(node, f"plain-{number}", work)))
-    ended, _ = await asyncio.wait(workers, timeout=15)
-    for worker in workers:
-        worker.cancel()
-    await asyncio.wait(workers)
-
-    assert not ended
-    assert min(turns["plain-0"], turns["plain-1"]) >= 8, turns
 
 
 @pytest.mark.parametrize("readers", [[[1], [2], []], [[1, 2], [3], [3], []]])

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import json
 import time
 from functools import partial
 
@@ -10,7 +9,7 @@ import pytest
 from aiohttp import ClientError, web
 
 from streams.web.server.call import FORWARDED, REGION
-from tests.harness.web_node import added_middleware, one_node, one_region, put, web_world
+from tests.harness.web_node import added_middleware, one_region, put, web_world
 
 SHARES = [(0, 2), (1, 3)]
 
@@ -34,15 +33,6 @@ async def east_and_west():
         east.place(*SHARES)
         await world.start()
         yield east, west
-
-
-async def test_a_dry_run_that_an_older_node_passes_on_from_its_client_hides_no_entities():
-    async with one_node() as node:
-        await node.write(put("a", {}))
-        for flag in ("True", "true"):
-            answer = await node.client.get(f"/state?dry_run={flag}", headers={FORWARDED: "older"})
-
-            assert json.loads(await answer.text()) == put("a", {})
 
 
 async def test_a_clients_dry_run_of_a_list_is_not_passed_on_to_another_region():

@@ -58,7 +58,9 @@ async def never_answer(*_arguments, **_options):
 async def test_a_write_that_never_reached_a_replaced_node_may_be_sent_again(forwarder, monkeypatch):
     monkeypatch.setattr(TCPConnector, "connect", never_answer)  # as a deleted pod's address does
 
-    assert await forwarder.post("http://127.0.0.1:6066", {"changes": []}) is None
+    assert (
+        await forwarder.post("http://127.0.0.1:6066", {"changes": []}, {}, is_dry_run=False) is None
+    )
 
 
 async def test_a_write_that_has_reached_a_replaced_node_has_an_unknown_outcome(forwarder):
@@ -67,4 +69,4 @@ async def test_a_write_that_has_reached_a_replaced_node_has_an_unknown_outcome(f
 
     async with TestServer(app) as server:
         with pytest.raises(OutcomeUnknownError, match="replaced"):
-            await forwarder.post(str(server.make_url("")), {"changes": []})
+            await forwarder.post(str(server.make_url("")), {"changes": []}, {}, is_dry_run=False)

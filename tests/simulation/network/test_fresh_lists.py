@@ -56,17 +56,6 @@ async def test_a_list_is_forwarded_to_the_region_that_is_ahead():
     assert [line["document"] for line in lines] == [{"n": 1}]
 
 
-async def test_a_node_that_ignores_the_demands_of_a_list_is_not_trusted(two_nodes, monkeypatch):
-    async def list_nothing(*_):
-        return 200, b""
-
-    monkeypatch.setattr(two_nodes[0].routes.forwarder, "ask", list_nothing)
-    status, body = await two_nodes[0].get(f"/state?{AHEAD}")
-
-    assert status == 503
-    assert "upgrade it" in body["error"]["message"]
-
-
 @pytest.mark.parametrize("silent", [0, 1])
 async def test_a_watch_ends_when_its_bound_is_no_longer_met(two_nodes, silent):
     await mark(two_nodes)

@@ -6,7 +6,6 @@ import io
 import json
 
 import pytest
-from aiohttp import web
 from click.testing import CliRunner
 
 from dwcp.cli import main
@@ -62,7 +61,6 @@ async def queue_up(node, *holders):
 async def test_any_node_lists_the_waiters_in_their_order(nodes, monkeypatch):
     monkeypatch.setattr("streams.consensus.io.lock_turns.ABSENCE_S", 600)
     await queue_up(nodes[1], "first", "z", "[red]\x9b", "c", "d")
-    await nodes[1].post("/kv/locks/a", {"value": "plain", **TAKE})
     await nodes[1].post("/kv/jobs/b", {"value": 1, **TAKE})
 
     for node in nodes:
@@ -70,9 +68,10 @@ async def test_any_node_lists_the_waiters_in_their_order(nodes, monkeypatch):
         (lock,) = listed["locks"]
         holders = [json.loads(row["holder"]) for row in (lock, *lock["waiters"])]
         assert (code, holders) == (0, ["first", "z", "[red]\x9b", "c", "d"])
+        assert lock["maybe_waiting"] == 0  # the command of 0.8.0 reads it
     _, text = await kv(nodes[1], "locks")
     assert r'"[red]\x9b"' in text
-    assert "1 more, perhaps 1 refused earlier" in text
+    assert "1 more" in text
     assert text.splitlines()[1].split()[-1] == "none"
 
 
@@ -97,16 +96,11 @@ async def test_a_new_leader_does_not_claim_that_nobody_waits(nodes):
     assert (await described(nodes[1]))["locks"][0]["waiters"] == []
 
 
-@pytest.mark.parametrize("cause", ["no leader answers", "upgrade it", "more clients wait"])
+@pytest.mark.parametrize("cause", ["no leader answers", "more clients wait"])
 async def test_unknown_waiters_are_shown_as_unknown(nodes, cause, monkeypatch):
-    async def as_released(_group):
-        return keys.groups()
 
     await queue_up(nodes[1], "first", "second")
-    keys = nodes[0].module("consensus").keys
-    if cause == "upgrade it":
-        monkeypatch.setattr(keys, "groups_with_waiters", as_released)
-    elif cause == "more clients wait":
+    if cause == "more clients wait":
         monkeypatch.setattr("streams.consensus.lock_queues.WAITERS_MAX", 0)
     else:
         nodes[0].region.cluster.leaderless.add((topics.LOG, 0))
@@ -151,16 +145,6 @@ async def test_a_listed_key_with_a_lease_does_not_become_permanent(nodes):
 
     code, report = await kv(nodes[1], "load", "-", "--json", stdin=lines)
     assert (code, len(report["skipped"]), await stored(nodes[1])) == (0, 1, {})
-
-
-async def test_a_load_needs_no_leader_that_can_list_keys(nodes, monkeypatch):
-    async def as_released(*_):
-        raise web.HTTPNotFound
-
-    monkeypatch.setattr(nodes[0].module("consensus").keys, "page", as_released)
-
-    assert await load(nodes[0], {"jobs/a": 1}) == LoadReport(loaded=1)
-    assert await load(nodes[1], {"jobs/a": 1, "jobs/b": 2}) == LoadReport(loaded=1, equal=1)
 
 
 async def test_a_dump_may_be_gzip(nodes, tmp_path):

@@ -12,7 +12,6 @@ from dwcp.client.keys import Keys
 from schemas.consensus_errors import UnavailableError
 from streams import topics
 from streams.consensus.io.lock_turns import ABSENCE_S, FRESH_S, HOLD_S_MAX
-from streams.consensus.plain_waiters import WATCHER_S
 from streams.web.server.bounds import WebLimits
 from tests.harness import waiting
 from tests.harness.memory_region import cancel
@@ -80,42 +79,6 @@ async def test_workers_take_turns(contenders):
         await contenders.arrive(name, rounds=9, work_s=0.2)
 
     assert await contenders.finished() == ["a", "command", "c"] * 9
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(("pauses_s", "turns_min"), [((0, 0), 7), ((0, 0.05), 7), ((1, 0.05), 3)])
-async def test_clients_that_name_no_waiter_get_their_share(nodes, contenders, pauses_s, turns_min):
-    """They have no session here, and one that polls each second gets a turn at every other poll."""
-
-    async def contend(name, node, pause_s):
-        while True:
-            status, answer = await node.post(PATH, TAKE | {"value": name})
-            if status == 200:
-                contenders.turns.append(name)
-                await asyncio.sleep(0.1)
-                await node.post(PATH, {"value": None, "expected": answer["version"]})
-                continue
-            if pause_s < 1:
-                await node.get(f"{PATH}?changed_from={answer['version']}")
-            await asyncio.sleep(pause_s)
-
-    for name, node, pause_s in zip("xy", nodes, pauses_s, strict=True):
-        node.world.spawn(contend(name, node, pause_s))
-    for name in "ab":
-        await contenders.arrive(name, rounds=8, work_s=0.1)
-    turns = await contenders.finished()
-
-    assert all(turns_min <= turns.count(name) <= 10 for name in "xy"), turns
-
-
-@pytest.mark.parametrize("wait_s", [0, None])
-async def test_refused_tries_hold_a_lock_up_only_once(nodes, contenders, wait_s):
-    async with held(nodes[0]):
-        for number in range(20):
-            await nodes[1].post(PATH, TAKE | {"value": number})
-    await contenders.arrive("next", rounds=5, wait_s=wait_s)
-
-    assert await seconds_until_done(contenders) < 2 * WATCHER_S
 
 
 @pytest.mark.long_except("5-0")
@@ -261,7 +224,7 @@ async def test_a_try_that_had_to_wait_for_a_leader_gets_a_free_lock(nodes):
     assert (await trying)[0] == 200
 
 
-async def test_a_try_overtakes_nobody_but_an_older_client_may(nodes):
+async def test_a_try_overtakes_nobody_but_a_plain_put_may(nodes):
     async with held(nodes[0]):
         _, refusal = await nodes[0].post(f"{PATH}?waiter=polling", TAKE)
 
@@ -289,8 +252,7 @@ async def test_waiters_beyond_the_limit_still_get_the_lock(nodes, contenders, mo
     assert sorted(await contenders.finished()) == list(range(5))
 
 
-async def test_a_request_that_an_older_node_forwards_is_not_held(nodes):
-    """That node passes on no header, and waits for only 2.5 s."""
+async def test_a_request_without_prefer_is_not_held(nodes):
     timeout = aiohttp.ClientTimeout(total=0.1)
     async with (
         held(nodes[0]),

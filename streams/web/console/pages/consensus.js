@@ -16,16 +16,15 @@ const ms = (value) => (value == null ? "–" : `${count(value)} ms`);
 const holderOf = ({ holder }) => holder.replace(/^"|"$/g, "");
 const isHeld = (lock) => lock.fence !== 0;
 
-function waitersOf({ waiters, maybe_waiting: maybeWaiting }) {
+function waitersOf({ waiters }) {
   if (!waiters) return UNKNOWN;
-  if (!waiters.length && !maybeWaiting) return html`<span class="calm">none</span>`;
+  if (!waiters.length) return html`<span class="calm">none</span>`;
   const lines = waiters.map(
     (waiter, place) => html`<div>${place + 1}. ${holderOf(waiter)} <i class="note">for ${span(waiter.waited_s)}</i></div>`,
   );
   const rest = lines.slice(WAITERS_OPEN);
   return html`${lines.slice(0, WAITERS_OPEN)}
-    ${rest.length > 0 && html`<details><summary>${count(rest.length)} more</summary>${rest}</details>`}
-    ${maybeWaiting > 0 && html`<span class="note">${plural(maybeWaiting, "refused client")} may be waiting</span>`}`;
+    ${rest.length > 0 && html`<details><summary>${count(rest.length)} more</summary>${rest}</details>`}`;
 }
 
 function leaseOf(lock) {
