@@ -31,9 +31,7 @@ def released_mover(release):
     ):
         for name in [name for name in sys.modules if name.startswith("streams.move")]:
             del sys.modules[name]
-        has_io = (release.root / "streams/move/io").exists()
-        name = "streams.move.io.mover" if has_io else "streams.move.mover"
-        return importlib.import_module(name).Mover
+        return importlib.import_module("streams.move.io.mover").Mover
 
 
 def blank(path, start=b""):

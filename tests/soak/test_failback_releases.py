@@ -1,11 +1,11 @@
-"""A failback during an upgrade: a region or the command still runs the release before last."""
+"""A failback during an upgrade: a region or the command still runs the last release."""
 
 from functools import partial
 
 import pytest
 
 from tests.harness.mirror_run import IDENTITY, running_clusters
-from tests.harness.releases import BEFORE_PREVIOUS, unpack_release
+from tests.harness.releases import PREVIOUS, unpack_release
 
 FLOW = f"""{IDENTITY}
 topics = orders, accounts
@@ -31,7 +31,7 @@ def table(kafka):
 @pytest.mark.parametrize("old_parts", ["home", "survivor", "command", "home survivor"])
 def test_stranded_records_are_replayed_once(tmp_path, old_parts):
     prefixes = dict.fromkeys(("home", "survivor", "command"), ())
-    prefixes |= dict.fromkeys(old_parts.split(), unpack_release(BEFORE_PREVIOUS, tmp_path).prefix)
+    prefixes |= dict.fromkeys(old_parts.split(), unpack_release(PREVIOUS, tmp_path).prefix)
     with running_clusters(tmp_path) as clusters:
         mirror = partial(clusters.dwcp, "mirror", prefix=prefixes["command"])
         clusters.a.create("orders", 1)

@@ -14,7 +14,7 @@ from dwcp.client.http import get_json, post_json
 from dwcp.demo.node import NodeProcess
 from tests.harness.asking import shown, until_document
 from tests.harness.regions import Regions, running
-from tests.harness.releases import BEFORE_PREVIOUS, unpack_release
+from tests.harness.releases import PREVIOUS, unpack_release
 from tests.harness.upgrade.load import TopicLoad
 from tests.harness.upgrade.rules_switch import Writer, documents
 
@@ -62,7 +62,7 @@ async def use_everything(node, number):
             unseen.discard(json.loads(await watch.content.readline())["entity"])
 
 
-@pytest.mark.parametrize("release", [None, BEFORE_PREVIOUS])
+@pytest.mark.parametrize("release", [None, PREVIOUS])
 async def test_two_nodes_of_one_name_begin_before_their_peer(tmp_path, release):
     cluster = Regions(tmp_path, node_count=2, node_class=Namesake)
     east, west = cluster.regions.values()

@@ -9,11 +9,10 @@ from confluent_kafka import Producer
 
 from dwcp.client.http import NodeAccess, get_lines, post_json
 from dwcp.client.writes import write_changes
-from schemas.errors import NodeError
 from streams.topics import STATE
 from tests.harness.asking import until_document
 from tests.harness.regions import running_regions
-from tests.harness.releases import CURRENT, FIFTH, unpack_release
+from tests.harness.releases import CURRENT, PREVIOUS, unpack_release
 
 PARTITION_COUNT = 2
 
@@ -70,14 +69,12 @@ async def test_each_release_finds_the_receipts_of_the_other(cluster, tmp_path):
         return await write_changes(east.url, changes, NodeAccess(), key=key)
 
     new = await write("new", changes)
-    await restart(east, unpack_release(FIFTH, tmp_path))
+    await restart(east, unpack_release(PREVIOUS, tmp_path))
     assert (await write("new", changes))["stored"] == new["stored"]
     old = await write("old", changes)
     await restart(east, is_killed=True)
 
     assert (await write("new", changes[::-2]))["stored"] == new["stored"][::-2]
-    with pytest.raises(NodeError, match="used for other changes"):
-        await write("old", changes[::-1])
     repeat = await write("old", changes)
     assert repeat["stored"] == old["stored"]
     lines = get_lines(east.url, "/state", {"prefix": "vm-", "token": repeat["token"]})

@@ -1,4 +1,4 @@
-"""A node that runs any release, from a file that even the first one can read."""
+"""A node that runs any release."""
 
 import json
 import subprocess
@@ -8,7 +8,6 @@ import aiohttp
 from connectors.embedded.process import GuardedProcess
 from dwcp.demo.node import NodeProcess
 from tests.harness.asking import eventually
-from tests.harness.regions import Regions
 from tests.harness.releases import CURRENT
 
 
@@ -16,9 +15,8 @@ class ReleasedNode(NodeProcess):
     release, command = CURRENT, "start"
 
     async def start(self, config):
-        kept = {key: value for key, value in config.items() if key not in ("state", "move", "web")}
         self.folder.mkdir(parents=True, exist_ok=True)
-        self.config_path.write_text(json.dumps(self._with_our_own(kept)))
+        self.config_path.write_text(json.dumps(self._with_our_own(config)))
         with (self.folder / "node.log").open("wb") as log:
             self._process = await GuardedProcess.start(
                 self.release.command(self.command, "--config", self.config_path),
@@ -31,14 +29,6 @@ class ReleasedNode(NodeProcess):
     async def _is_ready(self):
         assert self.is_running, self.last_words()
         return json.loads(await request(self, "/status")).get("is_ready")
-
-
-def released_regions(folder, release, command, sections):
-    """Return `east` and `west`, not yet started, whose nodes run `dwcp COMMAND` of a release."""
-    regions = Regions(folder, node_class=ReleasedNode, node_config=sections)
-    for region in regions.regions.values():
-        region.nodes[0].release, region.nodes[0].command = release, command
-    return regions
 
 
 async def request(region, path, body=None):

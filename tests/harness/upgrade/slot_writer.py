@@ -12,40 +12,24 @@ import sys
 
 import structlog
 
+from connectors.batches.record_batch import ZSTD, build_batch
 from connectors.kafka.log import KafkaLog
+from connectors.kafka.producer.transactions import Transactions
 from connectors.log import NewRecord
 from schemas.errors import LogError
+from streams.mirror.positions.records import Position
+from streams.mirror.positions.slot_contents import PendingWrite
+from streams.mirror.positions.store import PositionStore
+from streams.mirror.sharing.workload import duty_of
 from streams.ownership import assignment
 
-try:
-    from connectors.batches.record_batch import ZSTD, build_batch
-    from connectors.kafka.producer.transactions import Transactions
-except ImportError:  # up to 0.3.0
-    from connectors.kafka.transactions import Transactions
-    from connectors.record_batch import ZSTD, build_batch
 
-try:
-    from streams.mirror.io.slots import Position, Slot
-    from streams.mirror.io.slots import Stored as PendingWrite
-
-    async def claim(log, source, *share):
-        """Return the positions of slot 0, and what commits there, as earlier releases do."""
-        slot = Slot(log, "west", source, 0, *share)
-        await slot.open()
-        return lambda: slot.positions, slot.commit
-
-except ImportError:
-    from streams.mirror.positions.records import Position
-    from streams.mirror.positions.slot_contents import PendingWrite
-    from streams.mirror.positions.store import PositionStore
-    from streams.mirror.sharing.workload import duty_of
-
-    async def claim(log, source, *share):
-        """Return the positions of slot 0, and what commits there."""
-        duty = duty_of(assignment.Assignment(frozenset({0}), *share), 1)
-        store = PositionStore(log, "west", source, duty)
-        contents = await store.claim(0)
-        return lambda: contents.positions, store.commit
+async def claim(log, source, *share):
+    """Return the positions of slot 0, and what commits there."""
+    duty = duty_of(assignment.Assignment(frozenset({0}), *share), 1)
+    store = PositionStore(log, "west", source, duty)
+    contents = await store.claim(0)
+    return lambda: contents.positions, store.commit
 
 
 async def write_next(positions, commit, topic, partition):

@@ -48,7 +48,7 @@ from tests.harness.bare_guests import (
 )
 from tests.harness.guest import BOOT_SECTOR, QEMU
 from tests.harness.links import WAIT_S
-from tests.harness.releases import BEFORE_PREVIOUS, cached_release
+from tests.harness.releases import PREVIOUS, cached_release
 from tests.harness.waiting import pause_s, until
 
 pytestmark = pytest.mark.skipif(
@@ -70,7 +70,7 @@ EXTRA_DEVICE = ["-device", "virtio-rng"]
 
 @pytest.fixture(scope="module")
 def older_mover():
-    return released_mover(cached_release(BEFORE_PREVIOUS))
+    return released_mover(cached_release(PREVIOUS))
 
 
 @pytest.fixture

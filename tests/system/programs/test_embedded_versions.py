@@ -19,7 +19,7 @@ from connectors.embedded.jars import (
 from dwcp.cli.jars import fetch_jars_for
 from dwcp.cli.kafka import _TOOLS, kafka
 from tests.harness.kafka_versions import DEFAULT_KAFKA
-from tests.harness.releases import CURRENT, SIXTH, cached_release
+from tests.harness.releases import CURRENT, PREVIOUS, SIXTH, cached_release
 from tests.harness.stock import StockKafka
 
 
@@ -101,6 +101,6 @@ def test_a_released_folder_stays_on_its_kafka(tmp_path):
 
 @pytest.mark.long("test_a_released_folder_stays_on_its_kafka")
 def test_a_new_folder_survives_a_rollback(tmp_path):
-    releases = [CURRENT, cached_release(SIXTH), CURRENT]
+    releases = [CURRENT, cached_release(PREVIOUS), CURRENT]
 
-    assert take_turns(tmp_path / "kafka", releases) == [KAFKA_VERSION, "4.4.0", KAFKA_VERSION]
+    assert take_turns(tmp_path / "kafka", releases) == [KAFKA_VERSION] * 3

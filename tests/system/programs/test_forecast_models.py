@@ -22,7 +22,8 @@ from streams.forecast.features import FEATURES
 from streams.forecast.links import LinkForecasts
 from streams.forecast.models import load_lstm, load_river
 from tests.harness.forecasts import link_sample
-from tests.harness.releases import SECOND, cached_release
+from tests.harness.releases import SECOND
+from tests.harness.upgrade.recorded import RECORDINGS
 from transport.amst.capacity import Capacity
 
 WAVE = [(second, 80 + 30 * math.sin(second / 4)) for second in range(900)]
@@ -50,9 +51,9 @@ def experts(record):
     return json.loads(record["state"])["experts"]
 
 
-def python(*arguments, **options):
+def python(*arguments):
     done = subprocess.run(
-        [sys.executable, "-P", *arguments], capture_output=True, text=True, check=False, **options
+        [sys.executable, "-P", *arguments], capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -102,13 +103,9 @@ def test_damaged_river_state_costs_only_that_state(model):
     assert experts(record)["river"]["model"] == [[0.0] * 20] * 4
 
 
-def test_stored_forecast_survives_a_rollback_and_an_upgrade():
+def test_a_forecast_that_was_stored_without_experts_continues():
     record = teach(node(load_river()), WAVE[:100])
-    script = (
-        "from streams.forecast.forecaster import LinkForecaster\n"
-        "link = LinkForecaster(); link.load(input()); link.observe(0, 80.0); print(link.dump())"
-    )
-    state = python("-c", script, input=record["state"], env=cached_release(SECOND).env)
+    state = (RECORDINGS / SECOND / "forecaster.json").read_text()  # after 101 samples
     upgraded = node(load_river())
 
     assert "experts" not in state

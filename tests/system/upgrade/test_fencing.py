@@ -8,7 +8,7 @@ import pytest
 
 from streams import topics
 from tests.harness.kafka import unique_topic
-from tests.harness.releases import BEFORE_PREVIOUS, PREVIOUS, SECOND, cached_release
+from tests.harness.releases import PREVIOUS, cached_release
 from tests.harness.repository import ROOT
 from tests.harness.stock import StockKafka
 
@@ -60,24 +60,14 @@ SHARES = [
     ("b", "write 1", FENCED),
     ("old", "write 0", OK),
 ]
-LONG = pytest.mark.long("the same steps with the previous release")
 
 
-@pytest.mark.parametrize(
-    ("release", "steps"),
-    [
-        pytest.param(PREVIOUS, ZOMBIES + SHARES, id="zombies"),
-        pytest.param(PREVIOUS, KILLS, id="kills"),
-        pytest.param(BEFORE_PREVIOUS, ZOMBIES + SHARES, id="zombies before last", marks=LONG),
-        # A region may stop all its old nodes, and start this release on what they have left.
-        pytest.param(SECOND, KILLS, id="kills of 0.1.0", marks=LONG),
-    ],
-)
-def test_each_record_is_copied_once_while_writers_change(kafka_broker, release, steps):
+@pytest.mark.parametrize("steps", [ZOMBIES + SHARES, KILLS], ids=["zombies", "kills"])
+def test_each_record_is_copied_once_while_writers_change(kafka_broker, steps):
     kafka, topic = StockKafka(kafka_broker.bootstrap), unique_topic("copy")
     kafka.create(topics.MIRROR, settings={"cleanup.policy": "compact"})
     kafka.create(topic, 2)
-    old_env = cached_release(release).env
+    old_env = cached_release(PREVIOUS).env
     script = ROOT / "tests/harness/upgrade/slot_writer.py"
 
     with contextlib.ExitStack() as stack:

@@ -17,11 +17,11 @@ from schemas.errors import ConfigError, LogError
 from streams.topics import BASELINES, TopicSettings, topic_specs
 from streams.web.deprecated import deprecated_metrics
 from tests.harness.clusters import InMemory
-from tests.harness.regions import running
+from tests.harness.regions import Regions, running
 from tests.harness.releases import CURRENT, FIRST, cached_release
 from tests.harness.servers import call
 from tests.harness.stock import StockKafka
-from tests.harness.upgrade.released_node import released_regions, request, until_shown
+from tests.harness.upgrade.released_node import ReleasedNode, request, until_shown
 
 OLD_SECTIONS = {
     "group": {"exactly_once": False},
@@ -115,11 +115,21 @@ async def test_the_old_baselines_topic_is_altered_or_accepted(may_alter, policy,
     assert (topic.settings["cleanup.policy"], topic.settings["segment.ms"]) == (policy, "1234")
 
 
+class FirstNode(ReleasedNode):
+    command = "region"
+
+    async def start(self, config):
+        unknown = ("state", "move", "web")
+        await super().start({key: value for key, value in config.items() if key not in unknown})
+
+
 @pytest.fixture(scope="module")
 def upgraded(tmp_path_factory):
     """Two regions that have run the first release, and now run this one."""
     folder = tmp_path_factory.mktemp("upgraded")
-    cluster = released_regions(folder, cached_release(FIRST), "region", OLD_SECTIONS)
+    cluster = Regions(folder, node_class=FirstNode, node_config=OLD_SECTIONS)
+    for region in cluster.regions.values():
+        region.nodes[0].release = cached_release(FIRST)
 
     async def upgrade(east, west):
         for region, peer in ((east, west), (west, east)):

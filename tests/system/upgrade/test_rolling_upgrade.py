@@ -1,9 +1,8 @@
-"""Earlier releases are upgraded node by node under writes, and then rolled back."""
+"""The last release is upgraded node by node under writes, and then rolled back."""
 
 import asyncio
 import contextlib
 import itertools
-import operator
 import os
 from unittest.mock import patch
 
@@ -12,19 +11,15 @@ from confluent_kafka import TopicPartition
 
 import dwcp
 from dwcp.client.http import get_json, post_json
-from schemas.errors import DwcpError
-from tests.harness.asking import eventually, shown
+from tests.harness.asking import eventually
 from tests.harness.regions import Regions, running
 from tests.harness.releases import (
     PREVIOUS,
-    SEVENTH,
-    SIXTH,
     VERSIONS,
     cached_release,
 )
 from tests.harness.stock import StockKafka
 from tests.harness.upgrade.load import KeyLoad, LogLoad, StateLoad, TopicLoad
-from tests.harness.waiting import until
 
 TODAY = "today"
 # A release, the node of each region that restarts with it, and the region where that one is killed.
@@ -153,50 +148,3 @@ async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path, step_
                 restored = (await get_json(east.url, "/status"))["restored"]
                 assert restored["entities"] > loaded_count, f"{release} has ignored snapshots"
                 loaded_count = restored["entities"]
-
-
-@pytest.mark.long("the test above, and simulation/test_outdated_nodes.py")
-async def test_0_5_is_refused_until_it_has_passed_through_0_6_and_then_lacks_nothing(tmp_path):
-    upgrade = Upgrade(tmp_path, {"state": {"merge_rules": 2}})
-    east, west = upgrade.east, upgrade.west
-    remedy = "upgrade all nodes of east to 0.6.0 first"
-
-    async with upgrade.under_load(SIXTH):
-        await upgrade.step(SEVENTH, {"west": 0})
-        await upgrade.step(SEVENTH, {"west": 1})
-        await upgrade.restart(TODAY, {"west": 0})
-        await upgrade.restart(TODAY, {"west": 1})
-
-        for node in (*east.nodes, *west.nodes):
-            await shown(node.url, "/status", lambda s: remedy in s["modules"]["links"]["cause"])
-            assert remedy in (node.folder / "node.log").read_text()
-        targets = [load.written + 4 for load in upgrade.loads]
-        await until(
-            lambda: all(map(operator.ge, (load.written for load in upgrade.loads), targets)),
-            60,
-            "writes in both regions while their links are refused",
-        )
-
-        await upgrade.step(SEVENTH, {"east": 0})
-        await upgrade.step(TODAY, {"east": 0})
-
-
-@pytest.mark.long("simulation/test_outdated_nodes.py")
-async def test_a_node_exits_beside_one_of_0_5_and_starts_once_that_is_killed(tmp_path):
-    cluster = Regions(tmp_path, ("west",), node_count=2)
-    west = cluster.regions["west"]
-    old, new = west.nodes
-    async with contextlib.AsyncExitStack() as stack:
-        with starting(SIXTH):
-            stack.enter_context(running(cluster))
-        await (load := StateLoad(west, [new.url])).start(stack)
-        await load.check("before the upgrade")
-        await new.stop()
-
-        with pytest.raises(DwcpError, match=r"upgrade them all to 0\.6\.0 first"):
-            await west.start_node(1)
-
-        old.kill()  # it stays in the group until its session ends
-        await west.start_node(1)
-        await load.stop()
-        await load.check("after the upgrade")

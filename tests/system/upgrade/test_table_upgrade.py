@@ -9,10 +9,10 @@ from dwcp.client.http import post_json
 from tests.harness.asking import until_document
 from tests.harness.polling import eventually
 from tests.harness.regions import Regions, running
-from tests.harness.releases import CURRENT, SEVENTH, cached_release
+from tests.harness.releases import CURRENT, PREVIOUS, cached_release
 from tests.harness.simulated.nodes.world import LEAN
 from tests.harness.stock import StockKafka
-from tests.harness.upgrade.released_node import ReleasedNode, until_shown
+from tests.harness.upgrade.released_node import ReleasedNode
 
 
 async def restart(region, number, release):
@@ -34,7 +34,7 @@ async def until_rows(region, count):
 
 @pytest.mark.long("simulation/test_tables.py, without an earlier release")
 async def test_an_old_peer_merges_rows_and_a_rollback_loses_no_offset(tmp_path, broker_pool):
-    old = cached_release(SEVENTH)
+    old = cached_release(PREVIOUS)
     regions = Regions(
         tmp_path, node_class=ReleasedNode, make_broker=broker_pool.lend, node_config=LEAN
     )
@@ -49,7 +49,6 @@ async def test_an_old_peer_merges_rows_and_a_rollback_loses_no_offset(tmp_path, 
 
         east.nodes.append(regions.new_node("east", 2))
         await restart(east, 1, old)
-        await until_shown(east, "/status", "until every node of the region is upgraded")
         await east.nodes[0].stop()
         kafka.write("orders", [(b"b", b'{"n":2}')], config={"linger.ms": 0})
         await until_document(east.nodes[1], "orders/a", {"n": 1})

@@ -1,10 +1,6 @@
 """What released nodes made of the records that need a conversion stays as it was."""
 
-import pickle
-import subprocess
-import sys
-
-import pytest
+import json
 
 from connectors.log import NewRecord, RecordRange
 from schemas.amendments import SWITCH
@@ -15,26 +11,11 @@ from streams.state.records.replication import replica_records
 from tests.harness.conversions import Origin, exact, faust_json, framed
 from tests.harness.events import event
 from tests.harness.partitions import DrivenManager
-from tests.harness.releases import SECOND, THIRD, cached_release
-from tests.harness.repository import ROOT
+from tests.harness.releases import SECOND
 from tests.harness.reviewed_regions import avro_change
+from tests.harness.upgrade.recorded import RECORDINGS, as_bytes
 
 ADD = add_to_field("/n", 1)
-
-
-@pytest.fixture(scope="module", params=[SECOND, THIRD])
-def released(request):
-    release = cached_release(request.param)
-
-    def fold(region, topic, records):
-        command = [sys.executable, str(ROOT / "tests/harness/upgrade/fold_records.py")]
-        question = pickle.dumps((region, topic, [tuple(record) for record in records]))
-        answer = subprocess.run(
-            command, input=question, stdout=subprocess.PIPE, env=release.env, check=True
-        )
-        return pickle.loads(answer.stdout)  # noqa: S301 - from our own child
-
-    return fold
 
 
 async def converted(*values):
@@ -55,12 +36,6 @@ def copies(ams):
     return peer
 
 
-def assert_alike(old, ams):
-    assert not old["is_paused"]
-    assert old["document"] == ams.document
-    assert old["fingerprint"] == ams.manager.view.store.partitions[0].fingerprint
-
-
 async def test_originals_that_a_release_has_sent_change_nothing_here():
     ams = await converted(framed(ADD), exact(ADD), faust_json(add={"/n": 1}))
     peer = copies(ams)
@@ -75,15 +50,15 @@ async def test_originals_that_a_release_has_sent_change_nothing_here():
     assert [record.value for record in peer.records()] == [SWITCH]
 
 
-async def test_what_a_release_refused_stays_refused_and_what_it_waited_for_is_applied(released):
+async def test_what_a_release_refused_stays_refused_and_what_it_waited_for_is_applied():
     ams = Origin(is_switched=False)
     ams.append(framed(ADD), faust_json(add={"/n": 1}))
     skipped = ams.append(exact(ADD))
     await skip_record(ams.log, 0, skipped)
     ams.append(exact(add_to_field("/n", 10)), framed(add_to_field("/n", 100)))
-    old = released("ams", topics.STATE, ams.records())
-    assert (old["is_paused"], len(old["letters"])) == (True, 3)
-    await ams.log.append(topics.DEADLETTER, 0, [NewRecord(*letter) for letter in old["letters"]])
+    stored = json.loads((RECORDINGS / SECOND / "letters.json").read_text())  # of the first three
+    letters = [NewRecord(as_bytes(key), as_bytes(value)) for key, value in stored.items()]
+    await ams.log.append(topics.DEADLETTER, 0, letters)
 
     await ams.start()
 
@@ -91,15 +66,19 @@ async def test_what_a_release_refused_stays_refused_and_what_it_waited_for_is_ap
     assert len(ams.records(topics.DEADLETTER)) == 3
 
 
-async def test_before_the_switch_a_lifetime_is_rejected_as_a_release_does(released):
+async def test_before_the_switch_a_lifetime_is_rejected_as_a_release_does():
     changes = [{"add": {"/n": 1}}, {"add": {"/n": 5}, "ttl_s": 9}, {"document": {}, "ttl_s": 9}]
     as_json = b'{"entity": "e", "document": {}, "ttl_s": 9}'
     ams = Origin(is_switched=False)
     ams.append(*(event(avro_change("ams", one | {"entity": "e"})) for one in changes), as_json)
-    old = released("ams", topics.STATE, ams.records())
 
     await ams.start()
 
     assert ams.document == {"n": 1}
-    assert_alike(old, ams)
-    assert [key for key, *_ in old["letters"]] == [r.key for r in ams.records(topics.DEADLETTER)]
+    # As 0.1.0 and 0.2.0 folded this log.
+    assert ams.manager.view.store.partitions[0].fingerprint == 12676758409502313033
+    assert [record.key for record in ams.records(topics.DEADLETTER)] == [
+        b"dwcp.state/0/1/0",
+        b"dwcp.state/0/2/0",
+        b"dwcp.state/0/3/-1",
+    ]
