@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-PACKAGES: Final = ("schemas", "streams", "connectors", "transport", "benchmarks")
+PACKAGES: Final = ("schemas", "streams", "connectors", "transport")
 
 
 class HiddenPackageError(ImportError):

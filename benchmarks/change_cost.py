@@ -31,6 +31,7 @@ from rich.table import Table
 
 from benchmarks import large_entities
 from benchmarks.hde.bench import keyed
+from benchmarks.machine import machine
 from connectors.log import LogRecord, RecordRange
 from connectors.memory import MemoryCluster, MemoryLog
 from connectors.producer import StateProducer
@@ -38,7 +39,6 @@ from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from dwcp.demo.generator import Kind, generate
 from dwcp.demo.run import DemoPlan, run_demo
 from dwcp.inputs.documents import EntityDocument
-from dwcp.machine import machine
 from streams.state.crdt.outcomes import Position
 from streams.state.crdt.partition import PartitionState
 from streams.state.records.replication import (

@@ -24,10 +24,10 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks.lock_handoffs import measure_locks
+from benchmarks.machine import machine
 from connectors.embedded.jars import KAFKA_VERSION
 from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord, TopicSpec
-from dwcp.machine import machine
 from streams.consensus.agent import GroupAgent
 from streams.consensus.io.topic import TopicLog
 from streams.consensus.machine import Command

@@ -31,6 +31,7 @@ from unittest.mock import patch
 from rich.console import Console
 from rich.table import Table
 
+from benchmarks.machine import machine
 from benchmarks.state_rates.steady import steady_fleet
 from benchmarks.wan.regions import latency_counts, median_and_p99_ms
 from connectors.embedded.jars import KAFKA_VERSION
@@ -39,7 +40,6 @@ from dwcp.client.http import get_json, post_json
 from dwcp.client.keys import Keys
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from dwcp.demo.steady import steady_load
-from dwcp.machine import machine
 from schemas.registry import decode_event
 from streams import topics
 from tests.harness.releases import unpack_release

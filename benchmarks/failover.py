@@ -30,12 +30,12 @@ from typing import Any, Final, Protocol
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from benchmarks.machine import machine
 from benchmarks.mm2.replicators import start_mm2
 from benchmarks.offset_ages import OffsetSampler, ages, first_unread
 from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import free_port
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
-from dwcp.machine import machine
 from schemas.errors import BrokerStartError
 
 Row = dict[str, Any]

@@ -34,13 +34,13 @@ from rich.console import Console
 from rich.progress import track
 from rich.table import Table
 
+from benchmarks.machine import machine
 from connectors.log import NewRecord, RecordRange
 from dwcp.client.http import get_json, post_json
 from dwcp.config.region import StateConfig
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from dwcp.demo.generator import generate
 from dwcp.demo.steady import steady_load
-from dwcp.machine import machine
 from dwcp.topology import TOPOLOGIES, linked_pairs
 from schemas.changes import dump_text
 from schemas.partitioning import partition_of

@@ -35,6 +35,7 @@ from aiokafka.admin import AIOKafkaAdminClient
 from rich.console import Console
 from rich.table import Table
 
+from benchmarks.machine import machine
 from benchmarks.state_rates.fleet import Fleet, Shape
 from benchmarks.state_rates.meter import peak_mib
 from benchmarks.state_rates.regions import defaults_for, environment_of, state_config_of
@@ -46,7 +47,6 @@ from connectors.kafka.log import KafkaLog
 from connectors.producer import ProducerSettings, StateProducer
 from dwcp.client.http import get_json
 from dwcp.demo.node import NodeProcess
-from dwcp.machine import machine
 from streams.topics import SNAPSHOTS, STATE
 
 REGION = "eu-west"

@@ -24,6 +24,7 @@ import zstandard
 from rich.console import Console
 
 from benchmarks.forecast import narrow_link
+from benchmarks.machine import machine
 from benchmarks.state_rates.fleet import BATCH_CHANGES
 from benchmarks.state_rates.steady import FLEET, steady_fleet
 from benchmarks.wan.backlog import REPEATS, state_beside_backlog
@@ -35,7 +36,6 @@ from connectors.records import records_until
 from dwcp.client.http import get_json, get_text, post_json
 from dwcp.config.mirror import MirrorConfig
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
-from dwcp.machine import machine
 from schemas.errors import NodeError
 from streams import topics
 

@@ -18,7 +18,7 @@ import structlog
 from rich.console import Console
 from rich.table import Table
 
-from dwcp.machine import machine
+from benchmarks.machine import machine
 from schemas.partitioning import partition_of
 from streams.state.crdt.outcomes import Position
 from tests.harness.events import APPENDED_MS, event, put

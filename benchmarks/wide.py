@@ -26,6 +26,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from benchmarks.machine import machine
 from benchmarks.mm2.aims import LINKED, has_failed, judge
 from benchmarks.mm2.meter import Meter
 from benchmarks.mm2.replicators import (
@@ -51,7 +52,6 @@ from connectors.embedded.process import GuardedProcess
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.consumer.offsets import list_offsets
 from dwcp.demo.node import NodeProcess
-from dwcp.machine import machine
 from schemas.errors import LogError
 
 SIZES: Final = (30, 300, 3_000)

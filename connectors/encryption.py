@@ -44,7 +44,7 @@ from connectors.follower import Follower, Update
 from connectors.log import Log, LogRecord, NewRecord
 from connectors.records import records_until
 from connectors.regions import REGION_TOPIC, region_of
-from connectors.retries import PAUSE_MAX_S, Retries
+from connectors.retries import Retries
 from schemas.access_errors import KafkaAccessError
 from schemas.changes import dump_text
 from schemas.errors import DecryptionError, InvalidChangeError, LogError, LogUnavailableError
@@ -56,7 +56,6 @@ log = structlog.get_logger(__name__)
 KEYS_TOPIC: Final = "dwcp.keys"
 # No tombstone: Kafka drops those in time, and the copy of a silent region would still have the key.
 DESTROYED: Final = b"destroyed"
-RETRY_S: Final = PAUSE_MAX_S  # a released name
 LOOK_S: Final = 5.0  # between looks for other regions' keys
 # Followed by the encrypted subject, in place of a key's id. It reaches keys that the topics have
 # lost, whose ids the eraser may not know. Older releases take it for the erasure of an unknown key.

@@ -15,7 +15,6 @@ import asyncio
 import contextlib
 import functools
 import os
-import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -41,7 +40,6 @@ from connectors.producing.unsettled import UnsettledChanges
 from connectors.regions import check_owner, region_of, state_partition_count
 from connectors.tracing import traceparent
 from schemas.changes import (
-    DRIFT_MS_MAX,
     LATE,
     FieldDelta,
     Operation,
@@ -68,12 +66,6 @@ _logger = structlog.get_logger(__name__)
 _LAST_STAMPS_MAX: Final = 50_000  # entities whose own last write a change is checked against
 _STOP_S: Final = 60.0  # as an append's deadline; each queued batch would wait that long in turn
 _OBSERVED: Final = "what was observed"
-OBSERVED_MS_MAX: Final = DRIFT_MS_MAX - 100  # deprecated and unused; released programs import it
-
-
-def wall_clock_ms() -> int:
-    """Return this host's time in Unix milliseconds. Deprecated, as is the argument `wall_ms`."""
-    return time.time_ns() // 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,14 +97,12 @@ class StateProducer:
         settings: Limits.
         encryption: Encrypts the entities of some key-spaces; None: nothing is encrypted.
         clock_of: Returns the clock of a partition, where others append to it often, too.
-        wall_ms: Ignored: stamps come from the broker's clock.
-        partition_count: Deprecated and ignored: the count is read from Kafka.
 
     Attributes:
         last_change: The newest change handed over, with its id; once durable, with its stamp.
     """
 
-    def __init__(  # noqa: PLR0913 - two are ignored
+    def __init__(
         self,
         log: Log,
         *,
@@ -121,10 +111,7 @@ class StateProducer:
         settings: ProducerSettings | None = None,
         encryption: Encryption | None = None,
         clock_of: Callable[[int], BrokerClock] | None = None,
-        wall_ms: Callable[[], int] | None = None,
-        partition_count: int | None = None,
     ) -> None:
-        del wall_ms, partition_count
         self._log = log
         self._region = region
         self._name = name

@@ -3,6 +3,8 @@
     python examples/01_real_documents.py --data ../shared/data --events 50000 --out vm.jsonl
     dwcp demo --input vm.jsonl
 
+It uses `benchmarks/`, so run it in a clone after `make setup`.
+
 What is real: the documents (server and diagnostics bodies of OpenStack Nova's API samples; nodes
 and pods of an OpenShift cluster) and of the VMs the times, cores, memory and CPU load (Bitbrains,
 one month). VM 1 also has its real memory, disk and network series.

@@ -27,9 +27,9 @@ from rich.progress import track
 
 from benchmarks.hde.bench import changes_of, unit_of
 from benchmarks.link.report import Row, console, machine_and_rows
+from benchmarks.machine import machine
 from dwcp.demo.generator import generate
 from dwcp.inputs.traces import read_traces
-from dwcp.machine import machine
 from streams.forecast.catch_up import CatchUp
 from streams.forecast.forecaster import LinkForecaster
 from streams.forecast.models import load_river

@@ -1,7 +1,6 @@
 """`make bench-hde`: bytes and speed of the encodings, beside zstd of each batch."""
 
 import asyncio
-import hashlib
 import itertools
 from collections.abc import Iterator
 from pathlib import Path
@@ -47,7 +46,6 @@ Examples:
 @click.option("--key", help="Field of an Avro container's records to use as key: customer.id.")
 @click.option("--topic", help="Measure the records that a Kafka topic holds now.")
 @click.option("--bootstrap", default="127.0.0.1:9092", show_default=True, help="For --topic.")
-@click.option("--schema", multiple=True, hidden=True, deprecated="No encoding needs it.")
 @click.option("--stream", type=click.Choice(STREAM_NAMES), help="Made from --seed.")
 @click.option(
     "--out", type=click.Path(path_type=Path), help="Only write the input there, as JSONL."
@@ -100,7 +98,7 @@ def main(repeats: int, *, as_json: bool, **chosen: Any) -> None:
         pairs = made_pairs(chosen["seed"]) if old is None else iter([files_pair(old, new)])
         report = run_blob_bench(pairs, repeats=repeats, progress=console.print)
     elif chosen["out"] is not None:
-        report = {"events": _write(chosen["out"], _documents(chosen))[0]}
+        report = {"events": _write(chosen["out"], _documents(chosen))}
     else:
         report = run_bench(lambda: _changes(chosen), chosen["batches"], repeats, chosen["codecs"])
         report["input"] = chosen["path"] or chosen["stream"] or chosen["topic"] or chosen["fleet"]
@@ -109,22 +107,6 @@ def main(repeats: int, *, as_json: bool, **chosen: Any) -> None:
         wide.print(_table(report["rows"]))
     if as_json:
         emit_json(report)
-
-
-@click.command(
-    params=[param for param in main.params if param.name in ("events", "entities", "seed", "data")]
-)
-@click.argument("name", type=click.Choice(STREAM_NAMES))
-@click.option("--out", type=click.Path(path_type=Path), required=True, help="JSONL to write.")
-@json_option
-def stream(name: str, out: Path, *, as_json: bool, **chosen: Any) -> None:
-    """Write a named stream as JSONL."""
-    source = open_stream(name, _plan(chosen))
-    count, digest = _write(out, iter(source.items))
-    console.print(f"{count:,} events, sha256 {digest}")
-    if as_json:
-        floor = {} if source.dice is None else {"floor_bytes": round(source.dice.bits / 8)}
-        emit_json({"stream": name, "events": count, "sha256": digest, **floor})
 
 
 def _changes(chosen: dict[str, Any]) -> Iterator[Event]:
@@ -151,17 +133,16 @@ def _plan(chosen: dict[str, Any]) -> Plan:
     return Plan(chosen["entities"], count, chosen["seed"], chosen["data"])
 
 
-def _write(out: Path, items: Iterator[EntityDocument]) -> tuple[int, str]:
-    """Write JSONL; return the number of lines and their SHA-256."""
-    count, digest = 0, hashlib.sha256()
+def _write(out: Path, items: Iterator[EntityDocument]) -> int:
+    """Write JSONL; return the number of lines."""
+    count = 0
     with out.open("wb") as file:
-        for count, item in enumerate(items, 1):  # noqa: B007 - told when all are written
+        for item in items:
             names = {"time_ms": item.time_ms, "entity": item.entity, "type": item.entity_type}
             document = "null" if item.document is None else dump_document(item.document)
-            line = f'{dump_document(names)[:-1]},"document":{document}}}\n'.encode()
-            digest.update(line)
-            file.write(line)
-    return count, digest.hexdigest()
+            file.write(f'{dump_document(names)[:-1]},"document":{document}}}\n'.encode())
+            count += 1
+    return count
 
 
 def _table(rows: list[dict[str, Any]]) -> Table:

@@ -14,10 +14,10 @@ from typing import Any, Final
 import zstandard
 
 from benchmarks.hde.delta import DeltaFlowEncoder
+from benchmarks.machine import machine
 from connectors.log import LogRecord, RecordRange
 from dwcp.config.region import HdeConfig
 from dwcp.inputs.documents import EntityDocument
-from dwcp.machine import machine
 from schemas.changes import StateChange, dump_document
 from schemas.errors import BadUnitError, ConfigError
 from schemas.registry import encode_event

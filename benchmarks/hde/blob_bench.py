@@ -20,7 +20,7 @@ import zstandard
 
 from benchmarks.hde.bench import LIBRARIES
 from benchmarks.hde.blobs import Pair
-from dwcp.machine import machine
+from benchmarks.machine import machine
 from schemas.errors import BadUnitError
 from transport.hde.blob import choose_encoding, decode_blob, encode_blob
 from transport.hde.unit import NOTHING, Encoding, Named, read_unit_header

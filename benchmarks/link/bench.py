@@ -14,8 +14,8 @@ from benchmarks.link.scenarios import (
     scenario_named,
 )
 from benchmarks.link.site import open_site
+from benchmarks.machine import machine
 from benchmarks.wan.emulator import why_missing
-from dwcp.machine import machine
 
 WARM_UP_S = 3.0
 WARM_UP_LOOPBACK_S = 0.5

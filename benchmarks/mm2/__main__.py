@@ -47,6 +47,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks import wide
+from benchmarks.machine import machine
 from benchmarks.mm2 import backlogs, full_topics, live, thin
 from benchmarks.mm2.aims import has_failed, judge
 from benchmarks.mm2.programs import go_programs
@@ -56,7 +57,6 @@ from benchmarks.mm2.site import Row, default_congestion_control
 from benchmarks.mm2.tables import table, wide_table
 from benchmarks.wan.emulator import why_missing
 from connectors.embedded.jars import KAFKA_VERSION, ensure_jars
-from dwcp.machine import machine
 
 PARTS: Final = {
     "shapes": backlogs.on_loopback,

@@ -22,9 +22,9 @@ from typing import NamedTuple
 from rich.console import Console
 from rich.table import Table
 
+from benchmarks.machine import machine
 from benchmarks.service_logs import age, appends, snapshot
 from connectors.embedded.jars import KAFKA_VERSION
-from dwcp.machine import machine
 from tests.harness.releases import FIFTH
 
 

@@ -28,6 +28,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+from benchmarks.machine import machine
 from benchmarks.state_rates import kinds, live_queries, producers, queries, sizing
 from benchmarks.state_rates.aims import judge, judge_everyday, judge_tables
 from benchmarks.state_rates.everyday import Load
@@ -36,7 +37,6 @@ from benchmarks.state_rates.rivals import Rival
 from benchmarks.state_rates.runs import Plan, run_plan
 from benchmarks.state_rates.tables import show
 from connectors.embedded.jars import KAFKA_VERSION
-from dwcp.machine import machine
 
 DEFAULTS: dict[str, dict[str, Any]] = {
     "kinds": {"changes": 30_000, "rounds": 3, "delays": 200},

@@ -17,7 +17,6 @@ from faust.transport.drivers import aiokafka as driver
 from connectors.cluster_identity import IDENTITY, ClusterIdentity
 from connectors.kafka import clients
 from connectors.kafka.faust_consumer import Consumer
-from connectors.kafka.faust_consumer import ConsumerThread as ConsumerThread  # noqa: PLC0414 - a released name
 from connectors.kafka.log import REQUEST_TIMEOUT_MS
 from connectors.kafka.overrides import using
 from connectors.kafka.protocol.error_codes import CORRECTED

@@ -18,7 +18,6 @@ require_packages("schemas")
 
 import dwcp
 from dwcp.cli.sections import write_sections
-from dwcp.deprecated.commands import GroupWithAliases
 from schemas.errors import DwcpError
 
 _SECTIONS: Final = {
@@ -84,7 +83,7 @@ _SYNONYMS: Final = {
 _LIKENESS_MIN: Final = 0.65  # two swapped letters of three pass, but not `list` for `insert`
 
 
-class _Lazy(GroupWithAliases):
+class _Lazy(click.Group):
     """Knows the commands by name and imports the one that is called."""
 
     def main(

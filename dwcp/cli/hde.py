@@ -10,11 +10,9 @@ from dwcp.cli.client import asks_node
 from dwcp.cli.literal import visible
 from dwcp.cli.output import console, emit_json
 from dwcp.client.http import get_json, post_json
-from dwcp.deprecated.commands import GroupWithAliases
 
 
 @click.group(
-    cls=GroupWithAliases,
     epilog="""\b
 Examples:
   dwcp hde baseline --url http://127.0.0.1:6066

@@ -10,7 +10,6 @@ from rich.table import Table
 from dwcp.cli.client import access_options, asks_node, url_option
 from dwcp.cli.output import console, emit_json, json_option, progress_console
 from dwcp.client.http import NodeAccess, get_json, post_json
-from dwcp.deprecated.commands import GroupWithAliases
 from dwcp.plots.link import draw_link
 from schemas.errors import ConfigError
 
@@ -18,7 +17,6 @@ _DECISIONS_SHOWN = 12
 
 
 @click.group(
-    cls=GroupWithAliases,
     epilog="""\b
 Examples:
   dwcp link status --url http://127.0.0.1:6066

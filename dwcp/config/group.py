@@ -34,9 +34,15 @@ class GroupConfig(Section):
         description="transaction timeout: the longest that a dead node blocks read_committed "
         "consumers",
     )
+    exactly_once: bool = Field(
+        default=True, description="only true is accepted; you can leave it out"
+    )
 
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""
         if self.session_timeout_s < 3 * self.heartbeat_s:
             remedy = "give at most a third of group.session_timeout_s"
             yield ConfigError("group.heartbeat_s", self.heartbeat_s, remedy)
+        if not self.exactly_once:
+            remedy = "remove it: each change is always applied once"
+            yield ConfigError("group.exactly_once", self.exactly_once, remedy)

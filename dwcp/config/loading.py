@@ -13,7 +13,6 @@ from dwcp.config.compliance import plain_addresses
 from dwcp.config.messages import Location, explain, section_type
 from dwcp.config.named_files import file_problems, file_warnings
 from dwcp.config.novacron import translate_novacron
-from dwcp.deprecated.config import translate_config
 from dwcp.inputs.files import read_text
 from schemas.errors import ConfigError
 from schemas.text.decoding import TextError
@@ -93,9 +92,8 @@ def _read(path: Path) -> tuple[dict[str, Any], list[ConfigError]]:
 
 
 def validate(model: type[S], written: dict[str, Any]) -> Report[S]:
-    """Translate older keys, validate, and report all problems."""
-    content, warnings = translate_config(_without_empty_sections(model, written))
-    novacron = translate_novacron(model, content)
+    """Translate NovaCron's keys, validate, and report all problems."""
+    novacron = translate_novacron(model, _without_empty_sections(model, written))
     try:
         config, problems, invalid = model.model_validate(novacron.content, context=novacron), [], []
     except ValidationError as error:
@@ -111,7 +109,7 @@ def validate(model: type[S], written: dict[str, Any]) -> Report[S]:
     if not invalid:  # else a protection may be missing only because its setting was left out
         novacron.enforce(config)
         novacron.warn_of_timeouts(config)
-    warnings += [text for _, section in sections_of(config) for text in section.warnings()]
+    warnings = [text for _, section in sections_of(config) for text in section.warnings()]
     problems = [*novacron.problems, *map(novacron.traced, problems)]
     return Report(config, problems, warnings + novacron.warnings)
 

@@ -15,7 +15,7 @@ from connectors.regions import check_owner, claim_region, record_partition_count
 from dwcp.client.http import user_name
 from dwcp.config.compliance import check_kafka
 from dwcp.config.region import RegionConfig
-from dwcp.deprecated.topics import upgrade_topics
+from dwcp.node.baselines_topic import add_retention
 from dwcp.node.partition_count import allow_surplus
 from schemas.amendments import SWITCH
 from schemas.errors import ConfigError, LogError, LogUnavailableError
@@ -118,7 +118,7 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection
     if config.compliance:  # its audit log must not expire
         specs = [replace(spec, dispensable={}) if spec.name == AUDIT else spec for spec in specs]
     if BASELINES in names:
-        specs = await upgrade_topics(log_, specs)
+        specs = await add_retention(log_, specs)
     specs = await allow_surplus(log_, specs, config.state.partition_count, existing)
     # Check before creating: with a wrong `state.partition_count`, the new topics would not fit the
     # old ones, and no setting would fit both.

@@ -10,7 +10,6 @@ from schemas.errors import DwcpError, EventError, ProtocolError
 from streams.monitoring.health import OK, STATES
 from streams.monitoring.problems import ProblemRow
 from streams.web.consensus_metrics import consensus_metrics
-from streams.web.deprecated import deprecated_metrics
 from streams.web.metric_families import Samples, counter, gauge
 from streams.web.mirror.metrics import drill_metrics, group_metrics, mirror_metrics
 from streams.web.move_metrics import move_metrics
@@ -132,7 +131,6 @@ class StatusCollector(Collector):
         yield from consensus_metrics(status.get("consensus_usage", ()))
         yield from move_metrics(status.get("moves"))
         yield from _flows(status)
-        yield from deprecated_metrics(status)
         yield from _clear_text(status.get("clear_text", {}))
         yield from _baselines(status["baselines"])
 

@@ -7,7 +7,6 @@ from aiohttp import web
 from prometheus_client import CollectorRegistry, generate_latest
 
 from streams.web.api.node import CONFIG, METRICS, READY, STATUS, Readiness, ReadyQuery
-from streams.web.deprecated import with_deprecated_fields
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
 
@@ -22,7 +21,7 @@ def add_routes(
     """Add the routes. `is_serving` is told whether the direct sources count."""
 
     async def show_status(_: Call) -> dict[str, Any]:
-        return with_deprecated_fields(status())
+        return status()
 
     async def show_ready(call: Call[ReadyQuery]) -> web.Response:
         is_ready = is_serving(call.query.sources)

@@ -73,7 +73,7 @@ def process_state():
 def import_libraries(paths):
     """Import all that the files import from others, whose own effects are not ours to remove."""
     for name in sorted({name for path in paths for name in imports_of(path)}):
-        if name.partition(".")[0] not in (*PACKAGES, "benchmarks"):
+        if name.partition(".")[0] not in PACKAGES:
             with contextlib.suppress(ImportError, AttributeError):  # not on every machine
                 pkgutil.resolve_name(name)
     for name in faust.__all__:  # it loads them on first use

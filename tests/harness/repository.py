@@ -45,11 +45,7 @@ def shipped_files() -> list[Path]:
     hatch = tomllib.loads(text_of(ROOT / "pyproject.toml"))["tool"]["hatch"]
     wheel = hatch["build"]["targets"]["wheel"]
     included = tuple(f"{name}/" for name in wheel["only-include"])
-    return [
-        path
-        for path in committed_files()
-        if f"{name_of(path)}/".startswith(included) and name_of(path) not in wheel["exclude"]
-    ]
+    return [path for path in committed_files() if f"{name_of(path)}/".startswith(included)]
 
 
 def module_of(path: Path) -> str:

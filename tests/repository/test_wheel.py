@@ -11,11 +11,11 @@ from packaging.utils import canonicalize_name
 
 from schemas import kernels
 from tests.harness.repository import (
+    PACKAGES,
     ROOT,
     imports_of,
     module_of,
     name_of,
-    python_files,
     shipped_files,
     text_of,
 )
@@ -49,16 +49,22 @@ def required_packages():
     }
 
 
+def test_the_wheel_has_no_package_benchmarks():
+    top_level = {path.relative_to(ROOT).parts[0] for path in shipped_files()}
+
+    assert "benchmarks" not in top_level
+    assert top_level == {*PACKAGES, "dwcp_packages.py"}
+
+
 def test_a_shipped_module_imports_only_what_is_shipped_or_required():
     shipped = {module_of(path): path for path in shipped_files() if path.suffix == ".py"}
-    left_out = {*map(module_of, python_files("benchmarks"))}.difference(shipped)
     present = {*shipped, *sys.stdlib_module_names, *required_packages(), *OTHERWISE_PRESENT}
 
     assert not [
         f"{module} imports {name}"
         for module, path in shipped.items()
         for name in imports_of(path)
-        if name in left_out or name.partition(".")[0] not in present
+        if name.partition(".")[0] not in present
     ]
 
 

@@ -77,9 +77,8 @@ async def test_writes_take_effect_during_and_after_a_jump_of_the_hosts_clock(
     assert await dead_letters(site.log) == {}
 
 
-@pytest.mark.parametrize("skew_ms", [300, -300, *SKEWS_MS])
-async def test_the_later_of_two_processes_wins(site, skew_ms):
-    async with site.producer() as one, site.producer(wall_ms=Clock(skew_ms)) as other:
+async def test_the_later_of_two_processes_wins(site):
+    async with site.producer() as one, site.producer() as other:
         for n in range(0, 20, 2):
             await write(one, n)
             assert await site.read() == {"n": n}
@@ -141,10 +140,11 @@ async def test_a_write_wins_over_the_last_one_when_the_next_leader_is_a_little_b
 
 
 @pytest.mark.parametrize("skew_ms", [0, HOUR_MS, -HOUR_MS])
-async def test_a_write_wins_over_what_was_observed(site, skew_ms):
+async def test_a_write_wins_over_what_was_observed(site, monkeypatch, skew_ms):
+    set_host_clock(monkeypatch, skew_ms)
     stamp = pack_stamp(site.broker() + 200, 7)
     await site.store(put("vm", '{"n": 1}', hybrid_timestamp=stamp))
-    async with site.producer(wall_ms=Clock(skew_ms)) as states:
+    async with site.producer() as states:
         states.observe(stamp)
         await asyncio.gather(*(write(states, n) for n in range(2, 6)))
 

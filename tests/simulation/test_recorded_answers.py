@@ -23,6 +23,8 @@ CORRECTIONS = {
     r"GET /state.*between nodes.; .dry_run=.*; 200": "200 x-ndjson",
     # The drill looked at the topics of only one node.
     r"POST /mirror/drill; forwarded; .*": "200 x-ndjson",
+    # Only browsers got the console.
+    r"GET /; .*; 200": "200 html",
 }
 # The keys that are gone: a pattern for `EXAMPLE`, and their paths in the body.
 REMOVALS = {

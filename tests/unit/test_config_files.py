@@ -120,15 +120,21 @@ mirror: {topics: [{from: us, topic: a}, {topic: b}], schema_registry: {url: x}}"
 
 
 def test_keys_without_effect_and_doubtful_patterns_are_warnings():
-    text = "dwcp: {max_retries: 3}\ngroup: {exactly_once: true}\nmirror: {groups: {'.*': eu}}"
+    text = "dwcp: {max_retries: 3}\nmirror: {groups: {'.*': eu}}"
 
     warnings = dwcp("config", "check", saved(text))["warnings"]
 
     assert [text.split()[0] for text in warnings] == [
-        "group.exactly_once",
         "mirror:",
         "dwcp.max_retries",
     ]
+
+
+def test_exactly_once_can_be_asked_for_but_not_turned_off():
+    (message,) = messages("group: {exactly_once: false}")
+
+    assert "remove it: each change is always applied once" in message
+    assert messages("group: {exactly_once: true}") == []
 
 
 @pytest.mark.parametrize("state", [{}, {"merge_rules": 2}])

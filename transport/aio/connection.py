@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Any, Final
 
 from schemas.access_errors import TlsError
-from schemas.addresses import split_address as split_address  # noqa: PLC0414 - it was released here
+from schemas.addresses import split_address
 from schemas.errors import LinkClosedError, PeerSilentError, ProtocolError
 from transport.aio.options import keep_trying
 from transport.aio.tls import LinkTls

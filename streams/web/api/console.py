@@ -85,12 +85,6 @@ class RelayedQuery(Query):
     changed_from: Internal[str] = ""
 
 
-class IndexHeaders(Headers):
-    """Only a browser gets the page."""
-
-    accept: str = Field("", alias="Accept")
-
-
 class FileHeaders(Headers):
     """A condition that aiohttp evaluates."""
 
@@ -139,8 +133,7 @@ class EntityPage(Page, MayBeOff):
 INDEX: Final = Operation(
     "GET",
     "/",
-    "The console, or a sign of life",
-    headers=IndexHeaders,
+    "The console; also a sign of life",
     is_published=False,
     permission=Permission.ANYBODY,
     urgency=Urgency.URGENT,

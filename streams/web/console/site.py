@@ -11,7 +11,6 @@ from typing import Final
 from aiohttp import web
 
 from streams.web.api import console as api
-from streams.web.api.fields import Query
 from streams.web.openapi import description
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
@@ -59,11 +58,8 @@ def add_site(app: web.Application, modules_off: Iterable[str]) -> None:
     index = index.replace("MODULES_OFF", " ".join(modules_off))
     index = index.replace("ADD_SLASH", _ADD_SLASH)
 
-    async def show_index(call: Call[Query, object, api.IndexHeaders]) -> web.Response:
-        headers = _HEADERS | {"Vary": "Accept"}
-        if "text/html" not in call.headers.accept.lower():
-            return web.json_response({"status": "OK"}, headers=headers)  # for old health checks
-        return web.Response(text=index, content_type="text/html", headers=headers)
+    async def show_index(_: Call) -> web.Response:
+        return web.Response(text=index, content_type="text/html", headers=_HEADERS)
 
     async def show_file(call: Call) -> web.StreamResponse:
         path = served.get(call.path["name"])

@@ -8,7 +8,7 @@ import ssl
 from collections.abc import AsyncIterator
 from typing import Final
 
-from transport.aio.connection import split_address
+from schemas.addresses import split_address
 from transport.aio.tls import TlsFiles
 
 _DESCRIPTORS: Final = 4_096

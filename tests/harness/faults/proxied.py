@@ -5,9 +5,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
+from schemas.addresses import split_address
 from tests.harness.faults.proxy import FaultyLink
 from tests.harness.faults.relays import serving
-from transport.aio.connection import split_address
 
 MIB = 1 << 20
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]

@@ -17,8 +17,8 @@ from connectors.embedded.host import LOOPBACK, free_port
 from dwcp.demo.ends import End
 from dwcp.demo.lane import Lane, Piece, Source
 from dwcp.demo.shaper import Direction, ShapedLink
+from schemas.addresses import split_address
 from tests.harness.sessions import frame_decoder
-from transport.aio.connection import split_address
 from transport.aio.listening import Listening
 
 Side = Literal["client", "target"]

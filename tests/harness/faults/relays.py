@@ -4,8 +4,8 @@ import asyncio
 import contextlib
 import socket
 
+from schemas.addresses import split_address
 from tests.harness.kafka import free_port
-from transport.aio.connection import split_address
 from transport.aio.listening import Listening
 
 

@@ -12,10 +12,10 @@ import warnings
 import pytest
 
 from dwcp.demo.shaper import ShapedLink
+from schemas.addresses import split_address
 from tests.harness.faults.kafka_proxy import KafkaProxy
 from tests.harness.faults.proxied import a_world, echo
 from tests.harness.kafka import free_port
-from transport.aio.connection import split_address
 from transport.aio.listening import Listening
 
 

@@ -23,7 +23,7 @@ async def node():
 
 
 async def test_the_frame_names_every_page_and_serves_no_other_file(node: WebNode) -> None:
-    async with node.client.get("/", headers={"Accept": "text/html"}) as answer:
+    async with node.client.get("/") as answer:
         text = await answer.text()
     async with node.client.get("/console/pages/overview.js") as answer:
         assert (answer.status, answer.content_type) == (200, "text/javascript")

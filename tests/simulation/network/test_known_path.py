@@ -8,9 +8,9 @@ from unittest.mock import patch
 import pytest
 
 from connectors.log import NewRecord, TopicSpec
+from schemas.addresses import split_address
 from tests.harness.faults.proxy import FaultyLink
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
-from transport.aio.connection import split_address
 
 BYTES_PER_S = 3_000_000
 DELAY_MS = 250

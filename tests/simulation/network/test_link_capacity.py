@@ -12,6 +12,7 @@ from connectors.log import NewRecord
 from connectors.memory import MemoryLog
 from dwcp.demo import stages
 from dwcp.demo.result import forecast_failure
+from schemas.addresses import split_address
 from streams import topics
 from streams.links.io.probe_budget import ProbeBudget
 from streams.links.questions import Question
@@ -24,7 +25,6 @@ from tests.harness.faults.proxy import FaultyLink
 from tests.harness.simulated.mirror_clusters import Cluster
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
 from tests.harness.waiting import until
-from transport.aio.connection import split_address
 
 MBIT = 125_000
 NOW = Question(max_age_s=0)

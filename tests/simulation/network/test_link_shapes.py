@@ -9,10 +9,10 @@ import pytest
 
 from connectors.log import NewRecord
 from dwcp.demo.shaper import ShapedLink
+from schemas.addresses import split_address
 from streams import topics
 from tests.harness.links import Region, assert_same, has_all, shipping
 from tests.harness.waiting import until
-from transport.aio.connection import split_address
 from transport.aio.stream_pool import StreamSettings
 from transport.amst.stream_count import START_COUNT
 from transport.session.events import LinkSettings

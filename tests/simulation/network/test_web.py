@@ -469,11 +469,6 @@ async def test_the_metrics_are_what_prometheus_reads(node_with_status) -> None:
             for peer in (LINK["peer"], "ap")
         },
     }
-    for peer in (LINK["peer"], "ap"):  # the first release's names
-        expected["dwcp_hde_baseline_refreshes_total", "out", peer, "dwcp.state"] = 1
-        expected["dwcp_hde_delta_units_total", "out", peer, "dwcp.state"] = 9
-        for unit, value in zip(ENCODING_UNITS, FLOW["encodings"]["window"].values(), strict=True):
-            expected[f"dwcp_hde_level_{unit}_total", "out", "H4", peer, "dwcp.state"] = value
     counters = ("dwcp_deadletters", "dwcp_contradictions", "dwcp_refused")
     zeros = {key: 0 for key in samples if key[0].startswith(counters)}
     assert samples == zeros | expected

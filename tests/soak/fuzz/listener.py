@@ -30,6 +30,7 @@ from typing import Any, Final
 import psutil
 
 from schemas import access_errors, errors
+from schemas.addresses import split_address
 from schemas.errors import DwcpError
 from tests.harness.certs import Certificates
 from tests.harness.faults.attacks import trusting
@@ -43,7 +44,6 @@ from tests.harness.links import (
     shipping,
 )
 from tests.harness.waiting import until
-from transport.aio.connection import split_address
 from transport.aio.listener import CONNECTIONS_MAX, HALF_OPEN_MAX
 from transport.aio.tls import TlsFiles
 from transport.frame import Frame, FrameType, encode_frame

@@ -44,6 +44,7 @@ OTHER_ROUTES = (
     *("/kv/jobs/next", "/kv?prefix=jobs/", "/consensus"),
     *("/logs", "/logs/raft", "/logs/raft/regions"),
 )
+GONE_SINCE_0_8_0 = r"/overview: merge_rules|dwcp_hde_(level|delta_units|baseline_refreshes)"
 NOT_IMPORTED = (
     *("streams.state", "streams.move", "streams.placement"),
     *("streams.links.io", "streams.consensus.agent", "streams.forecast.agent", "transport.session"),
@@ -367,7 +368,8 @@ def test_it_loads_and_creates_only_what_it_uses_and_leads_the_last_release(two_c
         with two_clusters.mirror_run(path, prefix=old) as released:
             new.until(lambda: (owned(new), owned(released)) == (2, 2), "equal shares")
             write_and_wait(new)
-            assert offered(released) - {"/overview: merge_rules"} <= answers
+            gone = offered(released) - answers
+            assert {entry for entry in gone if not re.search(GONE_SINCE_0_8_0, entry)} == set()
             new.process.terminate()
             write_and_wait(released)
         assert new.process.wait(60) == 0  # a second SIGTERM would kill it while Python exits

@@ -69,7 +69,7 @@ class Stranger:
     def __init__(self, folder: Path) -> None:
         self.home = folder / "home"
         self.home.mkdir()
-        for package in {*PACKAGES, "benchmarks"} - {"dwcp"}:
+        for package in {*PACKAGES} - {"dwcp"}:
             (self.home / f"{package}.py").write_text("raise SystemExit('not part of DWCP')\n")
         kept = {
             name: text
@@ -221,13 +221,6 @@ def test_the_wheel_has_the_files_that_are_checked_as_shipped(stranger):
     client_modules = (ROOT / "clients/python/dwcp_client").glob("_[a-z]*.py")
     shared = [f"dwcp/client/shared/{module.name}" for module in client_modules]
     assert names == {*map(name_of, [*shipped_files(), *libraries]), *shared}
-
-
-def test_the_benchmarks_of_the_first_release_run(stranger):
-    assert "loopback" in stranger.types("python -m dwcp link bench --list")
-    link = "dwcp link bench --scenario loopback --rival dwcp --rival asyncio --seconds 0.5 --json"
-    assert len(json.loads(stranger.types(link))["rows"]) == 3
-    assert json.loads(stranger.types("dwcp hde bench --patches 1 --events 100 --json"))
 
 
 @pytest.mark.parametrize("guide", GUIDES, ids=name_of)

@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+import fastavro
 import pytest
 from click.testing import CliRunner, Result
 
@@ -14,7 +15,7 @@ from benchmarks.hde.blobs import made_pairs
 from dwcp.inputs.documents import read_jsonl
 from schemas.errors import BadUnitError
 
-pytestmark = pytest.mark.long("the tests of `dwcp hde bench` in upgrade/test_first_release.py")
+pytestmark = pytest.mark.long("the unit tests of each encoding")
 
 KEYS = {
     "level",
@@ -77,6 +78,15 @@ def test_a_stream_is_written_as_input_and_measured(tmp_path: Path) -> None:
     assert rows["delta"]["known_bytes_per_event"] * 2 < rows["window"]["known_bytes_per_event"]
     for row, other in zip(report["rows"], again["rows"], strict=True):
         assert row["encoded_bytes"] == other["encoded_bytes"]
+
+
+def test_an_avro_container_is_read(tmp_path: Path) -> None:
+    path = tmp_path / "orders.avro"
+    schema = {"type": "record", "name": "Order", "fields": [{"name": "id", "type": "long"}]}
+    with path.open("wb") as file:
+        fastavro.writer(file, schema, [{"id": number} for number in range(7)])
+
+    assert report_of(bench("--input", str(path), "--key", "id"))["events"] == 7
 
 
 @pytest.mark.parametrize(("shape", "gain"), [("put", 8), ("json", 8), ("batch", 8), ("patch", 2)])

@@ -25,7 +25,7 @@ for file in sys.argv[1:]:
     for name in [name for name in sys.modules if name.partition(".")[0] in OURS]:
         del sys.modules[name]
 """
-NAMES = ("schemas", "streams", "connectors", "transport", "benchmarks")
+NAMES = ("schemas", "streams", "connectors", "transport")
 OWN_TESTS = f"""
 import importlib, importlib.machinery, pytest
 each_name = pytest.mark.parametrize("name", {NAMES})
@@ -102,7 +102,6 @@ def test_each_entry_names_the_file(tmp_path, words):
     [
         ("transport", ["-m", "dwcp", "status"]),
         ("streams", ["-c", "import dwcp.client.moves"]),
-        ("benchmarks", ["-c", "import dwcp.hde.documents"]),
     ],
 )
 def test_a_package_that_few_entries_need_is_named_by_those(tmp_path, name, words):

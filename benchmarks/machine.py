@@ -1,4 +1,4 @@
-"""What figures depend on, for every report: of the command and of the benchmarks."""
+"""What figures depend on, for every benchmark's report."""
 
 import os
 import platform

@@ -1,4 +1,4 @@
-"""Open a Kafka cluster whose topics the first release created."""
+"""Migrates a `dwcp.baselines` that 0.1.0 created without retention."""
 
 from dataclasses import replace
 from typing import Final
@@ -17,7 +17,7 @@ _RETENTION: Final = "retention.ms"
 _SIZE: Final = "retention.bytes"
 
 
-async def upgrade_topics(log_: Log, specs: list[TopicSpec]) -> list[TopicSpec]:
+async def add_retention(log_: Log, specs: list[TopicSpec]) -> list[TopicSpec]:
     """Add retention to a `dwcp.baselines` that is only compacted; return the specs left to check.
 
     The topic works with either policy, so a node that may not alter it warns and starts.
