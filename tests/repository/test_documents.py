@@ -84,7 +84,9 @@ def example_files_need_not_exist(monkeypatch):
         monkeypatch.setattr(file_type, "convert", lambda _self, value, *_: Path(value))
 
 
-@pytest.mark.parametrize("path", DOCUMENTS, ids=NAMES)
+@pytest.mark.parametrize(  # the changelog names commands that are gone
+    "path", [path for path in DOCUMENTS if path.name != "CHANGELOG.md"], ids=name_of
+)
 def test_every_command_in_a_document_parses(path):
     text = path.read_text()
     omissions = (click.MissingParameter, click.BadOptionUsage)

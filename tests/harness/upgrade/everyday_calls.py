@@ -12,6 +12,7 @@ from click.testing import CliRunner
 from dwcp_client import Client, DwcpError, LogEntry
 
 from dwcp.cli import main
+from tests.harness.waiting import until
 
 ROUTE = "--from {source} --to {region}"
 BOTH_ENDS = f"{ROUTE} --source-url {{source_url}}"
@@ -20,9 +21,9 @@ COMMANDS = {
     "status": '"version"',
     "link status": "{source}",
     "federation list": "{source}",
-    "state add {region}-vm /n=1 --idempotency-key once": '"token"',
-    "state get {region}-vm": '"n": 3',
-    "state dump --complete": "{region}-vm",
+    "state add vms/{region} /n=1 --idempotency-key once": '"token"',
+    "state get vms/{region}": '"n": 3',
+    "state dump --complete": "vms/{region}",
     "kv put jobs/next 7": '"version"',
     "kv get jobs/next": '"value": 7',
     "kv locks": '"locks": []',
@@ -43,7 +44,7 @@ COMMANDS = {
     "mirror readiness": '"topics": "ready"',
     f"mirror cutover payments-{{source}} --dry-run {BOTH_ENDS}": "payments-{source}",
     f"failover --dry-run {ROUTE}": "orders-{source}",
-    "erase {region}-vm --dry-run": "{region}-vm",
+    "erase vms/{region} --dry-run": "vms/{region}",
 }
 
 
@@ -71,7 +72,7 @@ async def use_keys(keys):
 
 async def use_client(region, url):
     async with Client(url) as client:
-        await use_entities(client, f"{region}-vm")
+        await use_entities(client, f"vms/{region}")
         await use_keys(client.keys)
         entry = LogEntry(1, 1, b"a")
         await client.append_log(f"raft-{region}", [entry])
@@ -82,13 +83,14 @@ async def use_client(region, url):
 async def run_command(line, expected, url):
     """Repeat a command until it succeeds: what an earlier one has begun may take a while."""
     words = [*line.split(), "--url", url, "--json"]
-    for _ in range(60):
+
+    async def has_printed():
         result = await asyncio.to_thread(CliRunner().invoke, main, words, catch_exceptions=False)
+        sys.stderr.write(result.output)
         has_run = result.exit_code in (0, 1)  # 1: a finding, such as that keys are at risk
-        if has_run and expected in result.stdout:
-            return
-        await asyncio.sleep(0.5)
-    sys.exit(f"dwcp {line} did not print {expected}: {result.output}")
+        return has_run and expected in result.stdout
+
+    await until(has_printed, 60, f"{expected} from dwcp {line}")
 
 
 async def use_node(region, url, source, source_url):

@@ -45,4 +45,4 @@ def test_a_node_serves_the_other_release_s_programs(regions, target, source, tmp
         command, env=programs.env | folders, capture_output=True, text=True, check=False
     )
 
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == 0, done.stderr[-5_000:]
