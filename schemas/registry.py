@@ -122,13 +122,6 @@ def written() -> dict[bytes, tuple[str, Any, Any]]:
     return known
 
 
-def encode_with(parsed: Any, datum: Any) -> bytes:
-    """Encode by any parsed schema, without header."""
-    out = io.BytesIO()
-    fastavro.schemaless_writer(out, parsed, datum)
-    return out.getvalue()
-
-
 @functools.cache
 def field_capabilities() -> frozenset[str]:
     """Return all capabilities that fields name; see `schemas.capabilities`."""

@@ -8,12 +8,10 @@ import statistics
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any, Final
 
 import zstandard
 
-from benchmarks.hde.delta import DeltaFlowEncoder
 from benchmarks.machine import machine
 from connectors.log import LogRecord, RecordRange
 from dwcp.config.region import HdeConfig
@@ -22,9 +20,7 @@ from schemas.changes import StateChange, dump_document
 from schemas.errors import BadUnitError, ConfigError
 from schemas.registry import encode_event
 from streams.state.records.replication import encode_batch
-from transport.hde.controller import Mode
 from transport.hde.flow import FlowDecoder, FlowEncoder, FlowSettings, NodeMemory
-from transport.hde.unit import Encoding
 
 LIBRARIES: Final = ("zstandard", "numpy", "fastavro", "xxhash")  # their versions matter
 _UNIT_BYTES_MAX: Final = 1 << 30
@@ -39,12 +35,6 @@ Turn = Callable[[bytes], bytes]
 def window() -> tuple[Turn, Turn]:
     """Return both ends of a flow with a peer that does not read `keyed`."""
     return FlowEncoder().encode, FlowDecoder(_UNIT_BYTES_MAX).decode
-
-
-def delta() -> tuple[Turn, Turn]:
-    """Return both ends of a flow from a node up to 0.6.0 that has chosen `delta`."""
-    encode = partial(DeltaFlowEncoder().encode, mode=Mode(Encoding.DELTA, FlowSettings().level))
-    return encode, FlowDecoder(_UNIT_BYTES_MAX).decode
 
 
 def keyed() -> tuple[Turn, Turn]:
@@ -68,7 +58,6 @@ def kafka(level: int) -> tuple[Turn, Turn]:
 CODECS: Final[dict[str, Callable[[], tuple[Turn, Turn]]]] = {
     "window": window,
     "keyed": keyed,
-    "delta": delta,
     "zstd-1": lambda: kafka(1),
     "zstd-3": lambda: kafka(3),
     "zstd-6": lambda: kafka(6),

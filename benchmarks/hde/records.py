@@ -4,6 +4,7 @@ DWCP's own events are read as state changes; any other record is measured as it 
 """
 
 import contextlib
+import io
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,7 +16,7 @@ from connectors.kafka.log import KafkaLog
 from connectors.log import LogRecord
 from connectors.records import records_until
 from schemas.errors import ConfigError, EventError
-from schemas.registry import MAGIC, decode_event, encode_with, fingerprint_of
+from schemas.registry import MAGIC, decode_event, fingerprint_of
 
 
 def is_container(path: str | None) -> bool:
@@ -55,7 +56,9 @@ def _read_container(path: str) -> Iterator[tuple[Any, bytes]]:
             schema = fastavro.parse_schema(reader.writer_schema)
             header = MAGIC + fingerprint_of(schema)
             for content in reader:
-                yield content, header + encode_with(schema, content)
+                body = io.BytesIO()
+                fastavro.schemaless_writer(body, schema, content)
+                yield content, header + body.getvalue()
     except Exception as error:  # fastavro has no common base class for damaged input
         raise ConfigError("--input", path, f"give an intact Avro container ({error!r})") from error
 

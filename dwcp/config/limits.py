@@ -190,10 +190,6 @@ _PLACES: Final = {
         "transport.aio.wire:UNSENT_BYTES_MAX",
         "send queue of a control connection; then it is closed",
     ),
-    "hde.rows": (
-        "transport.hde.delta:ROWS_MAX",
-        "records and changes per incoming `delta` unit",
-    ),
     "erasure.requests": (
         "streams.erasure.io.eraser:REQUESTS_MAX",
         "kept erasures; confirmed ones make room, and if there are none, more are refused",

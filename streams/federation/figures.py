@@ -34,9 +34,7 @@ def figures(status: Mapping[str, Any]) -> Json:
             "sync_failures": _sum(out, "rewinds"),
             "baseline_refreshes": made,
             "delta_applications": sum(
-                flow["encodings"].get(name, {"units": 0})["units"]
-                for flow in flows
-                for name in ("keyed", "delta")
+                flow["encodings"].get("keyed", {"units": 0})["units"] for flow in flows
             ),
             "error_count": sum(status["deadletters"].values()) + _sum(out, "cuts"),
         },

@@ -1,6 +1,9 @@
 """State changes for tests: short to write, complete."""
 
+import io
 from typing import Any
+
+import fastavro
 
 from schemas.changes import FieldDelta, StateChange
 from schemas.registry import HEADER_BYTES, encode_event, event_header
@@ -56,3 +59,10 @@ def header_before_switch(name: str) -> bytes:
     if name == "SnapshotBucket":
         return encode_bucket(PartitionState(0, 1), 0)[0][:HEADER_BYTES]
     return event_header(name)
+
+
+def encode_with(parsed: Any, datum: Any) -> bytes:
+    """Encode by any parsed schema, without header."""
+    out = io.BytesIO()
+    fastavro.schemaless_writer(out, parsed, datum)
+    return out.getvalue()

@@ -24,14 +24,13 @@ def test_what_is_read_is_what_was_sent_and_a_refusal_is_mended(seed: int) -> Non
     assert not report.check, f"{report.what}\nreplay: run_flow({seed})"
 
 
-def test_every_fault_struck_with_every_encoding_and_memories_were_full() -> None:
+def test_every_fault_struck_with_every_encoding() -> None:
     reports = [report_of(seed) for seed in SEEDS]
     faults = Counter(fault for report in reports for fault in report.faults)
     encodings = sum((report.encodings for report in reports), Counter[Encoding]())
 
     assert faults.keys() == set(ACTS)
-    assert encodings.keys() == {Encoding.RAW, Encoding.WINDOW, Encoding.KEYED, Encoding.DELTA}
-    assert sum(report.forgotten for report in reports) > 100
+    assert encodings.keys() == {Encoding.RAW, Encoding.WINDOW, Encoding.KEYED}
 
 
 def test_a_seed_decides_everything() -> None:

@@ -16,7 +16,7 @@ from tests.harness.mutants.planting import Mutant, NotPlantedError, planted
 HANDFUL = (
     "cursors without what is not folded yet",
     "delete forgets its tombstone",
-    "delta: the reading end gives new texts no number",
+    "baseline: one that was refused is named again",
     "duplicates are applied again",
     "heartbeats carry an old digest",
 )
@@ -44,7 +44,7 @@ def test_a_hunt_begins_with_the_recorded_seed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mutants, "_SEEDS", tmp_path / "seeds.json")
-    mutant = next(m for m in MUTANTS if m.name.endswith("gives new texts no number"))
+    mutant = next(m for m in MUTANTS if m.name.endswith("is named again"))
     record_seeds([Verdict(mutant, "some check", seed=2, seeds_needed=2)])
 
     verdict = hunt(mutant, range(1, 101))

@@ -12,7 +12,7 @@ from connectors.log import LogRecord, NewRecord
 from connectors.timing import wall_ms
 from schemas.errors import EventError
 from schemas.framing import merged_entity, schema_id_of
-from schemas.registry import FOLDER, encode_with
+from schemas.registry import FOLDER
 from schemas.writer_schemas import WriterSchema
 from streams import topics
 from streams.settings_topic import SettingsView
@@ -20,6 +20,7 @@ from streams.state.admin.letter_contents import LetterContents
 from streams.state.admin.operators import dead_letters, replay_letter
 from streams.state.records.schema_ids import SchemaIds
 from tests.harness.conversions import Origin
+from tests.harness.events import encode_with
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
 from tests.harness.stand_in_registry import StandInRegistry
 

@@ -160,7 +160,7 @@ def test_flows_share_the_memory_of_a_node_and_a_late_one_gets_its_part():
         for _ in range(20):
             for share in shares:
                 share.used_bytes = share.renew()
-                assert not memory.is_full
+                assert sum(one.size_bytes for one in shares) <= 256 * MIB
         sizes = [share.used_bytes / MIB for share in shares]
         assert min(64, 200 / count) <= min(sizes) <= max(sizes) <= 64
 
@@ -211,10 +211,9 @@ def test_acknowledgements_let_the_cache_grow_and_an_ended_session_frees_it():
         into.acknowledge([unit], {})
         tell(into, out)
     assert len(ship(out, into, unit_of(records("put", range(300), 2))).payload) < 1_000
-    newcomer.used_bytes = 7 * 32_000
-    assert memory.is_full
+    assert sum(memory._sizes(without=newcomer)) > 32_000
 
     out.end_flow()
     into.end_flow()
 
-    assert not memory.is_full
+    assert sum(memory._sizes(without=newcomer)) <= 32_000

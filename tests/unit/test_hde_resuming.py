@@ -14,7 +14,7 @@ from tests.harness.sessions import AMS, IAD, SETTINGS, outbound, ship, tell
 from transport.hde.kept import KEEP_S, WAITING_MAX, KeptCaches, PeerNode
 from transport.hde.kernel import reference
 from transport.hde.keyed import KeyedDecoder, KeyedEncoder, entity_of
-from transport.hde.node_memory import NodeMemory
+from transport.hde.node_memory import NodeMemory, Share
 from transport.messages import supported_capabilities
 from transport.session.inbound import InboundSession
 
@@ -151,7 +151,7 @@ def test_more_in_flight_than_memory_allows_starts_afresh():
     link = Link(memory_bytes=MIB // 4)
     for load_percent in range(20):
         link.out.encode_unit(reports(load_percent))
-        assert not link.memory.is_full
+        assert sum(link.memory._sizes(without=Share(link.memory))) <= MIB // 4
 
     assert not link.reconnect()
     assert link.send(reports(1)) > 100

@@ -8,5 +8,4 @@
     node_memory  how much each flow may remember
     blob      one object against an old copy
     unit      the header that all of them write;  account: what units were
-    delta     only read, from nodes up to 0.6.0; with changes, leaves, memory and numbers
 """

@@ -13,7 +13,6 @@ import zstandard
 
 from schemas.errors import BadUnitError
 from transport.hde.controller import RAW, Mode, window_modes
-from transport.hde.delta import DeltaDecoder
 from transport.hde.keyed import KeyedDecoder, KeyedEncoder, content_bytes_max
 from transport.hde.node_memory import NodeMemory as NodeMemory  # noqa: PLC0414
 from transport.hde.unit import (
@@ -37,7 +36,6 @@ _SHRINKS: Final = 1.05  # below this ratio a unit counts as one that does not sh
 _UNSHRUNK_MAX: Final = 2
 _PROBE_BYTES: Final = 65_536
 _PROBED_BYTES_MIN: Final = 1_024  # smaller units say nothing about what shrinks
-_SIZES_BYTES: Final = 8  # of a delta body: what goes through the window, before and after it
 
 Find = Callable[[int], bytes | None]
 
@@ -254,7 +252,6 @@ class FlowDecoder:
         if baseline is None:
             raise BadUnitError(f"baseline {base:016x} is not held here")
         self._window = WindowReader(self._settings.window_log, baseline)
-        self._delta: DeltaDecoder | None = None
         self._number = 0
 
     def _content(self, header: UnitHeader, body: bytes) -> bytes:
@@ -266,21 +263,4 @@ class FlowDecoder:
             case Encoding.KEYED:
                 edits = self._window.read(body, content_bytes_max(header.raw_bytes))
                 return self.keyed.decode(edits, header.raw_bytes)
-            case Encoding.DELTA:  # from nodes up to 0.6.0
-                return self._read_delta(body, header.raw_bytes)
         raise BadUnitError(f"codec {header.codec} is not known here")
-
-    def _read_delta(self, body: bytes, raw_bytes: int) -> bytes:
-        if self._delta is None:
-            self._delta = DeltaDecoder()
-            self._settings.memory.add(self._delta.memory)
-        if self._settings.memory.is_full:
-            raise BadUnitError("the delta cache is full (hde.memory_mib)")
-        content_bytes = int.from_bytes(body[:4], "big")
-        end = _SIZES_BYTES + int.from_bytes(body[4:_SIZES_BYTES], "big")
-        if content_bytes > 2 * raw_bytes + _PROBE_BYTES or end > len(body):
-            raise BadUnitError(
-                f"a delta unit of {content_bytes:,} bytes for {raw_bytes:,} raw ones"
-            )
-        content = self._window.read(body[_SIZES_BYTES:end], content_bytes)
-        return self._delta.decode(content, body[end:], raw_bytes)

@@ -1,45 +1,30 @@
 """Divides `hde.memory_mib` among the caches of a node's flows. Pure."""
 
 import weakref
-from typing import Final, Protocol
+from typing import Final
 
-from transport.hde.memory import MEMORY_BYTES
-
+_DEFAULT_BYTES: Final = 380 << 20
 _FLOW_SHARE: Final = 1 / 4  # a fleet of any size must not take much of a node
 _BUSY_SHARE: Final = 7 / 8  # above this, large caches shrink so that small ones can grow
 _HEADROOM_SHARE: Final = 1 / 4  # for all caches together to grow into, until they ask again
 _STEPS: Final = 256
 
 
-class Cache(Protocol):
-    """Whatever a flow remembers."""
-
-    @property
-    def size_bytes(self) -> int:
-        """About how much memory it takes."""
-
-
 class NodeMemory:
     """What the encodings remember for all flows of a node together; used by many threads.
 
     Args:
-        size_bytes_max: About how much. With less, `keyed` remembers fewer entities, and units
-            of `delta` are refused.
+        size_bytes_max: About how much. With less, `keyed` remembers fewer entities.
     """
 
-    def __init__(self, size_bytes_max: int = 4 * MEMORY_BYTES) -> None:
+    def __init__(self, size_bytes_max: int = _DEFAULT_BYTES) -> None:
         self._size_bytes_max = size_bytes_max
-        self._memories: dict[int, weakref.ref[Cache]] = {}
+        self._memories: dict[int, weakref.ref[Share]] = {}
 
-    def add(self, memory: Cache) -> None:
+    def add(self, memory: "Share") -> None:
         """Count a flow's memory, for as long as the flow lives."""
         key = id(memory)
         self._memories[key] = weakref.ref(memory, lambda _: self._memories.pop(key, None))
-
-    @property
-    def is_full(self) -> bool:
-        """Tell whether flows remember too much."""
-        return sum(self._sizes()) > self._size_bytes_max
 
     def allowance(self, share: "Share") -> int:
         """Return how large a cache may be until it asks again."""
@@ -54,7 +39,7 @@ class NodeMemory:
         step = max(1, total // _STEPS)  # the number travels, and costs nothing while it repeats
         return max(0, int(allowed) // step * step)
 
-    def _sizes(self, without: Cache | None = None) -> list[int]:
+    def _sizes(self, without: "Share") -> list[int]:
         caches = [reference() for reference in list(self._memories.values())]
         sizes = [cache.size_bytes for cache in caches if cache is not None and cache is not without]
         return [size for size in sizes if size]

@@ -39,7 +39,7 @@ FLAG_KEY: Final = 1
 FLAG_BASE: Final = 2
 _COMPACT: Final = 0x80  # in the byte of the codec
 HEADER_BYTES_MAX: Final = HEADER.size + _NAME.size
-_GROWTH_BYTES: Final = 512  # the first unit of a flow with `delta` brings up to 300
+_GROWTH_BYTES: Final = 512
 
 
 class Encoding(enum.IntEnum):
@@ -50,7 +50,6 @@ class Encoding(enum.IntEnum):
     WINDOW = 4  # the flow's zstd window
     PAGES = 5  # blobs: XOR of dirty pages
     SAME = 6  # blobs: nothing changed against the base
-    DELTA = 7  # typed differences, inside the flow's window
     KEYED = 8  # edits of each entity's last text, inside the flow's window
     SWEEP = 9  # no records: which entities `keyed` goes on with, inside the flow's window
 

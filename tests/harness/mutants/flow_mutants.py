@@ -1,4 +1,4 @@
-"""Bugs of flows, `delta` and baselines that `tests.harness.simulated.flows` is known to find.
+"""Bugs of flows and baselines that `tests.harness.simulated.flows` is known to find.
 
 A bug that both ends share costs bytes only; these make them differ, or break what holds a flow
 together.
@@ -10,28 +10,8 @@ from tests.harness.mutants.planting import Mutant
 
 _ENCODER: Final = "transport.hde.flow:FlowEncoder"
 _DECODER: Final = "transport.hde.flow:FlowDecoder"
-_DELTA: Final = "transport.hde.delta"
-_MEMORY: Final = "transport.hde.memory:Memory"
 
 FLOWING: Final = (
-    Mutant(
-        "delta: the reading end forgets nothing",
-        f"{_DELTA}:DeltaDecoder.decode",
-        "self.memory.end_unit()",
-        "pass",
-    ),
-    Mutant(
-        "delta: what is forgotten stays counted",
-        f"{_MEMORY}.end_unit",
-        "self.size_bytes -= entity.size_bytes",
-        "pass",
-    ),
-    Mutant(
-        "delta: the reading end gives new texts no number",
-        f"{_DELTA}:_Reader._known",
-        "self._memory.add_text(text)",
-        "pass",
-    ),
     Mutant(
         "what was decoded is not compared with its hash",
         "transport.hde.unit:check_raw",

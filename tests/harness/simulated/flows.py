@@ -1,22 +1,18 @@
-"""One flow under fire: units damaged, lost and repeated, baselines missing, memories full.
+"""One flow under fire: units damaged, lost and repeated, baselines missing, caches small.
 
 No session and no clock: what a session does about a refused unit, a new epoch some units later, is
-done here. Both ends are the real ones, and what they remember is compared. The sender also uses
-`delta`, as nodes up to 0.6.0 do.
+done here. Both ends are the real ones.
 """
 
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
-from typing import Any, Final
+from typing import Final
 
-from benchmarks.hde.delta import DeltaEncoder, DeltaFlowEncoder
 from schemas.errors import BadUnitError
 from tests.harness.changes import ChangeDice
 from tests.harness.simulated.violation import Violation, broken_promise
-from transport.hde.controller import Mode
-from transport.hde.delta import DeltaDecoder
 from transport.hde.flow import FlowDecoder, FlowEncoder, FlowSettings
 from transport.hde.unit import Encoding, UnitHeader, content_hash, read_unit_header, unit_bytes_max
 
@@ -24,7 +20,6 @@ RAW_BYTES_MAX: Final = 1 << 22
 UNITS: Final = 40
 REFUSED_EPOCHS_MAX: Final = 3  # a baseline, both ends' bad luck, and one more
 ACTS: Final = ("damage", "lose", "repeat")
-SMALL_BYTES: Final = 12_000  # of a memory that is always full
 
 
 @dataclass(slots=True)
@@ -37,7 +32,6 @@ class FlowReport:
     what: str = ""
     faults: list[str] = field(default_factory=list)
     encodings: Counter[Encoding] = field(default_factory=Counter)
-    forgotten: int = 0
 
 
 class Flow:
@@ -51,12 +45,10 @@ class Flow:
         self.report = FlowReport(seed)
         self.dice = dice = Random(f"{seed} flow")
         self._settings = FlowSettings(level=dice.choice((0, 1, 3, 3, 3)), window_log=17)
-        self._delta_share = dice.choice((1.0, 1.0, 0.5))
-        self._memory_bytes = dice.choice((SMALL_BYTES, 1 << 20))
         self._changes = ChangeDice(seed, dice.choice((4, 40)))
         baseline = self._changes.unit() if dice.random() < 0.5 else b""
         self._baselines = {content_hash(baseline): baseline} if dice.random() < 0.5 else {}
-        self._encoder = DeltaFlowEncoder(self._settings, baseline)
+        self._encoder = FlowEncoder(self._settings, baseline)
         self._decoder = FlowDecoder(RAW_BYTES_MAX, self._settings, self._baselines.get)
         self._has_keyed = seed % 2 == 1
         self._weights = [dice.choice((0, 0, 1, 3)) for _ in ACTS]
@@ -90,12 +82,9 @@ class Flow:
             self._due_units -= 1
         is_noise = self.dice.random() < 0.1
         raw = self.dice.randbytes(2_000) if is_noise else self._changes.unit(20)
-        self._shrink_memory(self._encoder)
         if self._has_keyed:  # a budget that shrinks and grows
             self._encoder.granted_bytes = self._decoder.grant() >> self.report.steps % 4 * 4
-        level = self._settings.level
-        is_delta = self.dice.random() < self._delta_share and level > 0
-        unit = self._encoder.encode(raw, Mode(Encoding.DELTA, level) if is_delta else None)
+        unit = self._encoder.encode(raw)
         header = read_unit_header(unit)
         self.report.encodings[Encoding(header.codec)] += 1
         if len(unit) > unit_bytes_max(len(raw)):
@@ -106,19 +95,13 @@ class Flow:
         for _ in range(2 if act == "repeat" else 1):
             self._deliver(header, raw, self._damaged(unit) if act == "damage" else unit, unit)
 
-    def _shrink_memory(self, end: FlowEncoder | FlowDecoder) -> None:
-        """Give a new delta end a memory of this flow's size."""
-        kind: Any = DeltaEncoder if isinstance(end, FlowEncoder) else DeltaDecoder
-        if getattr(end, "_delta", None) is None:
-            end._delta = kind(self._memory_bytes)
-
     def _deliver(self, header: UnitHeader, raw: bytes, unit: bytes, sent: bytes) -> None:
         """Let the reading end read, and compare with what it has to do."""
         is_damaged = unit is not sent
         is_next = (header.epoch, header.number) == self._next and not self._is_tainted
         is_held = not header.base or header.base in self._baselines
         must = not is_damaged and (is_held if header.is_key else is_next)
-        result = _decoded(self._decode, unit)
+        result = _decoded(self._decoder.decode, unit)
         if result is None:
             if must:
                 raise Violation("an honest unit is read", header)
@@ -131,21 +114,6 @@ class Flow:
         self._next = header.epoch, header.number + 1
         self._refused_epochs = 0
         self._is_tainted = is_damaged or (self._is_tainted and not header.is_key)
-        if header.codec == Encoding.DELTA and not self._is_tainted:
-            self._check_memory(self._encoder._delta, self._decoder._delta)
-
-    def _decode(self, unit: bytes) -> bytes:
-        begin = self._decoder._begin
-
-        def begin_small(base: int) -> None:
-            begin(base)
-            self._shrink_memory(self._decoder)
-
-        self._decoder._begin = begin_small  # type: ignore[method-assign]
-        try:
-            return self._decoder.decode(unit)
-        finally:
-            self._decoder._begin = begin  # type: ignore[method-assign]
 
     def _count_refusal(self, header: UnitHeader, *, is_damaged: bool) -> None:
         if header.is_key and not is_damaged:
@@ -158,18 +126,6 @@ class Flow:
         if self._next is not None:
             self._due_units = self.dice.choice((0, 0, 1, 3))
         self._next = None
-
-    def _check_memory(self, *ends: Any) -> None:
-        ours, theirs = (end.memory for end in ends)
-        for name in ("size_bytes", "shapes_bytes", "texts", "next_entity"):
-            if getattr(ours, name) != getattr(theirs, name):
-                raise Violation("both ends remember the same", name)
-        if list(ours.by_number) != list(theirs.by_number):
-            raise Violation("both ends remember the same", "other entities")
-        counted = sum(entity.size_bytes for entity in ours.by_number.values())
-        if counted != ours.size_bytes or (counted > self._memory_bytes and len(ours.by_number) > 2):
-            raise Violation("what is remembered is counted, and bounded", ours.size_bytes)
-        self.report.forgotten = ours.next_entity - len(ours.by_number)
 
     def _damaged(self, unit: bytes) -> bytes:
         data = bytearray(unit)

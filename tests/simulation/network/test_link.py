@@ -826,8 +826,7 @@ async def test_a_receiver_with_little_memory_refuses_nothing_and_gets_it_back(am
             await ams.produce(40)
             await arrived(iad, ams)
         other = Share(memory)
-        other.used_bytes = 4_096
-        assert memory.is_full
+        assert memory._sizes(without=other)
 
     assert (link.status.rewinds, link.status.encoding) == (0, "keyed")
-    assert not memory.is_full
+    assert not memory._sizes(without=other)

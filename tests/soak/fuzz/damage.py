@@ -6,11 +6,10 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Final
 
-from benchmarks.hde.delta import DeltaFlowEncoder
 from schemas.errors import BadUnitError
 from tests.harness.changes import ChangeDice
 from transport.hde.controller import Mode
-from transport.hde.flow import FlowDecoder, FlowSettings, NodeMemory
+from transport.hde.flow import FlowDecoder, FlowEncoder, FlowSettings, NodeMemory
 from transport.hde.unit import FLAG_KEY, HEADER, Encoding
 from transport.hde.window import WindowReader, WindowWriter
 
@@ -70,10 +69,10 @@ def run(seed: int, count: int, report: Report) -> None:
 
 
 def _flow(seed: int) -> list[Sent]:
-    """Return two units of our changes, as `delta` or as `keyed`."""
-    encoder = DeltaFlowEncoder(SETTINGS)
+    """Return two units of our changes, as `keyed` or as `window`."""
+    encoder = FlowEncoder(SETTINGS)
     encoder.granted_bytes = RAW_BYTES_MAX
-    mode = Mode(Encoding.KEYED if seed % 2 else Encoding.DELTA, SETTINGS.level)
+    mode = Mode(Encoding.KEYED if seed % 2 else Encoding.WINDOW, SETTINGS.level)
     raws = ChangeDice(seed, 4).units(2, changes_max=3)
     return [(encoder.encode(raw, mode=mode), raw) for raw in raws]
 
@@ -132,29 +131,11 @@ def _judge(
 
 def _inside(dice: random.Random, unit: bytes, raw: bytes) -> tuple[bytes, bytes]:
     """Damage what is inside a key unit, and pack it so that only the last hash can tell."""
-    if unit[0] == Encoding.KEYED:
-        edits = WindowReader(SETTINGS.window_log).read(unit[HEADER.size :], RAW_BYTES_MAX)
-        packed = WindowWriter(1, SETTINGS.window_log).write(_damage(dice, edits))
-        return unit[: HEADER.size] + packed, raw
-    if unit[0] != Encoding.DELTA:
+    if unit[0] == Encoding.RAW:
         return _damage(dice, unit), raw
-    content, beside = _contents(unit)
-    if dice.random() < 0.8:
-        content = _damage(dice, content)
-    else:
-        beside = _damage(dice, beside)
-    packed = WindowWriter(1, SETTINGS.window_log).write(content)
-    sizes = len(content).to_bytes(4, "big") + len(packed).to_bytes(4, "big")
-    return b"".join((unit[: HEADER.size], sizes, packed, beside)), raw
-
-
-@lru_cache(maxsize=_FLOWS)
-def _contents(unit: bytes) -> tuple[bytes, bytes]:
-    """Return what of a delta unit went through the window and what beside it."""
-    body = unit[HEADER.size :]
-    end = 8 + int.from_bytes(body[4:8], "big")
-    window = WindowReader(SETTINGS.window_log)
-    return window.read(body[8:end], int.from_bytes(body[:4], "big")), body[end:]
+    content = WindowReader(SETTINGS.window_log).read(unit[HEADER.size :], RAW_BYTES_MAX)
+    packed = WindowWriter(1, SETTINGS.window_log).write(_damage(dice, content))
+    return unit[: HEADER.size] + packed, raw
 
 
 def _damage(dice: random.Random, content: bytes) -> bytes:

@@ -60,7 +60,7 @@ def test_strange_documents_go_through_every_codec(tmp_path: Path) -> None:
     path = written(tmp_path, STRANGE * 3)
     report = report_of(bench("--input", path, "--batch", "1", "--batch", "5", "--repeats", "2"))
 
-    assert {row["level"] for row in report["rows"]} >= {"window", "keyed", "delta", "zstd-3"}
+    assert {row["level"] for row in report["rows"]} >= {"window", "keyed", "zstd-3"}
     assert {row["batch"] for row in report["rows"]} == {1, 5}
     for row in report["rows"]:
         assert row.keys() >= KEYS
@@ -75,7 +75,7 @@ def test_a_stream_is_written_as_input_and_measured(tmp_path: Path) -> None:
     report, again = report_of(bench(*named)), report_of(bench("--input", out))
 
     rows = {row["level"]: row for row in report["rows"]}
-    assert rows["delta"]["known_bytes_per_event"] * 2 < rows["window"]["known_bytes_per_event"]
+    assert rows["keyed"]["known_bytes_per_event"] * 2 < rows["window"]["known_bytes_per_event"]
     for row, other in zip(report["rows"], again["rows"], strict=True):
         assert row["encoded_bytes"] == other["encoded_bytes"]
 

@@ -12,8 +12,9 @@ import pytest
 from schemas.errors import EventError
 from schemas.framing import IdKind, framings
 from schemas.input_forms import Form, form_of, published_schemas, read_record
-from schemas.registry import FOLDER, decode_event, encode_event, encode_with
+from schemas.registry import FOLDER, decode_event, encode_event
 from schemas.writer_schemas import WriterSchema, parse
+from tests.harness.events import encode_with
 
 PREFIX = b"\0\0\0\0\7"
 GUID = uuid.UUID(int=5)
