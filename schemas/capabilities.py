@@ -1,12 +1,12 @@
-"""Fields of link messages that only some releases know.
+"""Fields of link messages that only some sessions carry.
 
-Avro's binary encoding has no field tags, so both ends of a link must use the same fields. A field
-added after release 0.1.0 therefore names a capability and has a default:
+Avro's binary encoding has no field tags, so both ends of a link must use the same fields. A new
+field therefore has a default, and names its feature from `schemas.levels`:
 
-    {"name": "leader_epoch", "type": "int", "default": -1, "capability": "leader-epochs"}
+    {"name": "leader_epoch", "type": "int", "default": -1, "capability": "leader epochs"}
 
-It is on the wire only in sessions where both ends announced that capability. Once a capability is
-released its fields are frozen; further fields need a new name.
+It is on the wire only in sessions of that feature's level. The other names in the schemas are of
+fields that a build or a tunnel leaves out.
 """
 
 from collections.abc import Collection, Iterator

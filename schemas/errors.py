@@ -23,6 +23,7 @@
     ├── NotYetError                  a read asked for more than is applied here: retryable
     ├── NewerSchemaError             a partition waits for an upgrade of this node
     ├── OutdatedSiblingError         another node of the region is too old to work beside
+    ├── UpgradeAwaitedError          a feature waits for nodes of a lower level
     ├── ConversionPendingError       a partition waits until it can convert a record
     ├── EventError                   bytes that are no event of ours; ends as a dead letter
     │   ├── MalformedEventError, UnknownSchemaError, WrongEventTypeError
@@ -263,12 +264,16 @@ class NewerSchemaError(DwcpError):
 class OutdatedSiblingError(DwcpError):
     """A node of our own region runs a release that we cannot share its work with."""
 
-    def __init__(self, nodes: Iterable[str]) -> None:
+    def __init__(self, nodes: Iterable[str], lowest: str) -> None:
         super().__init__(
-            f"one of this region's nodes ({', '.join(sorted(nodes))}) runs a release before 0.6.0, "
-            "and this one cannot work beside it: upgrade them all to 0.6.0 first, or stop them all "
-            "before you start this release"
+            f"one of this region's nodes ({', '.join(sorted(nodes))}) runs a release before "
+            f"{lowest}, and this one cannot work beside it: upgrade them all to {lowest} first, or "
+            "stop them all before you start this release"
         )
+
+
+class UpgradeAwaitedError(DwcpError):
+    """A feature cannot be used yet, because nodes that would have to read it are older."""
 
 
 class ConversionPendingError(DwcpError):

@@ -114,7 +114,6 @@ class PartitionCountChangedError(LogTroubleError):
     def __init__(self, topic: str, partition: int, configured: int, found: int) -> None:
         text = (
             f"{found} partitions, state.partition_count is {configured}: some changes wait in "
-            "wrong partitions. Upgrade all nodes of this region, and run `dwcp deadletter replay "
-            "--reason WrongPartition`"
+            "wrong partitions. Run `dwcp deadletter replay --reason WrongPartition`"
         )
         super().__init__(topic, partition, text)

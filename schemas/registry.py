@@ -122,13 +122,6 @@ def written() -> dict[bytes, tuple[str, Any, Any]]:
     return known
 
 
-@functools.cache
-def field_capabilities() -> frozenset[str]:
-    """Return all capabilities that fields name; see `schemas.capabilities`."""
-    schemas = [json.loads(path.read_bytes()) for path in FOLDER.glob("*.avsc")]
-    return frozenset(capabilities_in(schemas))
-
-
 @functools.lru_cache(maxsize=1_024)
 def wire_schema(name: str, capabilities: frozenset[str]) -> Any:
     """Return the schema of a message in a session with these capabilities."""

@@ -1,54 +1,49 @@
 """Control messages and batches of the link: Avro records inside frames."""
 
-import contextlib
 import zlib
 from collections.abc import Iterable, Mapping
 from typing import Final
 
 from schemas.errors import EventError, MalformedMessageError
-from schemas.registry import Record, decode_bare, encode_bare, field_capabilities
+from schemas.levels import FEATURES
+from schemas.registry import Record, decode_bare, encode_bare
 from transport.frame import FLAG_DEFLATED, FLAG_LAST, PAYLOAD_BYTES_MAX, Frame, FrameType
 
-PROTOCOL_MIN: Final = 1
-PROTOCOL_MAX: Final = 2  # from 2 on, WELCOME names the session's capabilities
+KEYED_DELTAS: Final = "keyed-deltas"  # depends on the build; named in `Ack`
 
-# Capabilities that add no field to a message; the others are named in the schemas.
-REFILLS: Final = "refills"  # publishes its gaps, fills others', and knows private origins
-MOVE_SKIPS: Final = "move-skips"  # takes an image's holes without hashing their zeros
-BEHAVIOURS: Final = (MOVE_SKIPS, REFILLS)
-
-KEYED_DELTAS: Final = "keyed-deltas"  # named in `Ack`
-SIBLINGS: Final = "siblings"  # named in `Welcome`, whose form it changes
-
-# Every node from 0.6.0 on announces these, and a peer that lacks one is refused. We must go on
-# announcing them, or 0.6.0 and 0.7.0 would treat us as an older node.
+# What 0.8.0 looks for. A peer that lacks one is older, and is refused. Add none: see `Feature`.
 REQUIRED: Final = frozenset(
     {
+        "capabilities",
         "compact-frames",
         "deflated-heartbeats",
         "gossip",
         "kept-deltas",
         "last-records",
         "mirror-evidence",
+        "mirror-lineage",
+        "mirror-origins",
         "mirror-query",
+        "mirror-rate",
         "mirror-window-restart",
         "move-lookups",
+        "move-skips",
         "move-tunnels",
         "previews",
         "probes",
+        "refills",
         "rules-switch",
-        SIBLINGS,
+        "schema-guids",
+        "siblings",
         "state-parcels",
         "wide-windows",
     }
 )
 
 _RAW_DEFLATE: Final = -zlib.MAX_WBITS  # no header or checksum: the frame has both
-_NEGOTIATING: Final = frozenset({"capabilities"})
-_PROTOCOL_1: Final = b"\x02"  # the Avro int with which its WELCOME begins
 
 # Messages that may take several frames: the schema that the listener sends, and the dialler's.
-# Send a new type only with a capability of its own: older peers end the session on it.
+# A new type needs a `Feature`: a peer ends the session on one that it does not know.
 LONG_SCHEMAS: Final = {
     FrameType.MIRROR: ("MirrorRequest", "MirrorAnswer"),
     FrameType.VERIFY: ("VerifyRequest", "VerifyAnswer"),
@@ -73,16 +68,19 @@ _SCHEMA_OF: Final = {
 
 def supported_capabilities() -> frozenset[str]:
     """Return what this release announces in a handshake."""
-    return field_capabilities().union(REQUIRED, BEHAVIOURS)
+    return REQUIRED | {KEYED_DELTAS}
+
+
+def session_capabilities(ours: frozenset[str], theirs: Iterable[str], level: int) -> frozenset[str]:
+    """Return what both ends have announced, and the names of the features up to a level."""
+    features = {feature.name for feature in FEATURES if feature.level <= level}
+    return ours.intersection(theirs) | features
 
 
 def message_frame(
     kind: FrameType, record: Record, capabilities: frozenset[str] = frozenset()
 ) -> Frame:
     """Wrap a control message for a session with these capabilities."""
-    if kind is FrameType.WELCOME:  # it is read before the capabilities are known
-        capabilities = frozenset() if record["protocol"] == 1 else _NEGOTIATING
-        capabilities |= {SIBLINGS}.intersection(record.get("capabilities", ()))
     return Frame(kind, encode_bare(_SCHEMA_OF[kind], record, capabilities))
 
 
@@ -92,12 +90,6 @@ def read_message(frame: Frame, capabilities: frozenset[str] = frozenset()) -> Re
     Raises:
         MalformedMessageError: The payload does not decode.
     """
-    if frame.type is FrameType.WELCOME:
-        capabilities = frozenset() if frame.payload.startswith(_PROTOCOL_1) else _NEGOTIATING
-        with contextlib.suppress(EventError):  # only the message itself tells which form it has
-            record = decode_bare("Welcome", frame.payload, capabilities | {SIBLINGS})
-            if SIBLINGS in record["capabilities"]:
-                return record
     try:
         return decode_bare(_SCHEMA_OF[frame.type], frame.payload, capabilities)
     except EventError as error:

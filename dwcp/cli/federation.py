@@ -92,7 +92,8 @@ def leave(
 ) -> None:
     """Close all links with REGION. Its data stays; it may rejoin.
 
-    With --node, end the restrictions by which a node that is gone still binds its region.
+    With --node, retire a node that is gone. Its restrictions no longer bind its region, and new
+    features no longer wait for its upgrade.
     """
     if (region is None) != bool(nodes):
         raise click.UsageError("give either REGION or --node")
@@ -110,7 +111,7 @@ def _retire(nodes: tuple[str, ...], url: str, access: NodeAccess, *, as_json: bo
         return
     for node in nodes:
         if node in answer["retired"]:
-            click.echo(f"{node} is retired: its restrictions no longer bind {answer['region']}")
+            click.echo(f"{node} is retired: it no longer binds {answer['region']}")
         else:
             click.echo(f"nothing changed: no node named {node} binds {answer['region']}")
 

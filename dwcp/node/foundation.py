@@ -10,6 +10,7 @@ from dwcp.node.module import Json, Node
 from dwcp.node.modules import is_mirror_only
 from dwcp.node.row_rules import RowRules
 from streams.federation.io.directory_store import DirectoryStore
+from streams.federation.io.levels import Levels
 from streams.federation.io.membership import ForwardingTrust, Membership
 from streams.federation.peers import Peers
 from streams.security.announcements import Announcement
@@ -36,7 +37,8 @@ def build_foundation(config: RegionConfig, client: Json, log_: KafkaLog, fail: F
     restrictions = RegionRestrictions(_announcement(config), settings, row_rules.marks, with_tables)
     trust = ForwardingTrust(config.fallback.relays, config.gossip.enabled)
     membership = Membership(peers, store, restrictions.residency, restrictions.lease, trust)
-    return Node(config, client, log_, settings, restrictions, row_rules, membership, fail)
+    levels = Levels(log_, membership)
+    return Node(config, client, log_, settings, restrictions, row_rules, membership, levels, fail)
 
 
 def _announcement(config: RegionConfig) -> Announcement:

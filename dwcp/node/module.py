@@ -13,6 +13,7 @@ from dwcp.config.region import RegionConfig
 from dwcp.node.health.headroom import StateShare
 from dwcp.node.health.outages import Silence
 from dwcp.node.row_rules import RowRules
+from streams.federation.io.levels import Levels
 from streams.federation.io.membership import Membership
 from streams.federation.peers import Peers
 from streams.monitoring.outages import Standby
@@ -38,6 +39,7 @@ class Node:
         restrictions: What all nodes of the region keep from other regions.
         row_rules: What follows from those for the rows of tables.
         membership: All regions, their standing and their rules; for whatever guards data.
+        levels: What the other nodes and regions can read; known once all modules are loaded.
         fail: Told of errors that must end the node.
         rebalances: Signalled whenever the node's state partitions change.
         replication_factor: Of new topics; known before any module is loaded.
@@ -50,6 +52,7 @@ class Node:
     restrictions: RegionRestrictions
     row_rules: RowRules
     membership: Membership
+    levels: Levels
     fail: Fail
     rebalances: RebalanceSignal = field(default_factory=RebalanceSignal)
     replication_factor: int = 1

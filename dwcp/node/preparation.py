@@ -19,6 +19,8 @@ from dwcp.node.baselines_topic import add_retention
 from dwcp.node.partition_count import allow_surplus
 from schemas.amendments import SWITCH
 from schemas.errors import ConfigError, LogError, LogUnavailableError
+from schemas.levels import OWN_LEVEL
+from streams.federation.levels import START
 from streams.security.audit import write_act
 from streams.security.kafka_access import node_access
 from streams.topics import (
@@ -59,7 +61,8 @@ def make_data_dir(config: RegionConfig) -> None:
 
 async def record_start(config: RegionConfig, log_: KafkaLog) -> None:
     """Write to the audit log who starts a node, and with which settings."""
-    act = {"node": config.node_name, "who": user_name(), "right": "Kafka", "act": "start"}
+    origin = {"node": config.node_name, "who": user_name(), "right": "Kafka"}
+    act = {**origin, "act": START, "level": OWN_LEVEL}
     settings = config.model_dump(mode="json", exclude_defaults=True)
     for attempt in range(1, _AUDIT_TRIES + 1):
         try:

@@ -5,6 +5,7 @@ import contextlib
 import socket
 import time
 from collections.abc import AsyncIterator, Iterable, Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -15,6 +16,7 @@ from prometheus_client import CollectorRegistry, ProcessCollector
 import dwcp
 from connectors.cluster_identity import with_identity
 from connectors.kafka.log import KafkaLog
+from connectors.retries import Retries
 from connectors.supervisor import Supervisor, in_module, running, supervised
 from dwcp.config.region import RegionConfig
 from dwcp.node.access import kafka_client, neighbours_of, web_credentials, web_guard
@@ -42,10 +44,11 @@ from dwcp.node.status import idle_status
 from schemas.addresses import join_address
 from schemas.errors import ConfigError
 from schemas.kernels import kernel_name
+from schemas.levels import OWN_LEVEL
 from streams.monitoring.health import Verdict, module_health, task_problems, verdict_of
 from streams.monitoring.outages import Standby
 from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
-from streams.ownership.assignment import CAPABILITIES, Assignment, Member, Owner
+from streams.ownership.assignment import CAPABILITIES, LEVEL, Assignment, Member, Owner
 from streams.ownership.namesakes import describe, distinct_name
 from streams.web import faust_pages, routes
 from streams.web.api.node import AUDIT
@@ -61,6 +64,7 @@ from streams.worker.app import (
     build_app,
     follow_assignment,
     has_outdated_member,
+    members,
     nodes,
     owners,
     refuse_outdated_members,
@@ -143,7 +147,7 @@ class RegionNode:
     def status(self) -> Json:
         """Return the node's status. Its keys are the same whichever modules are on."""
         memory = memory_json(self._config.memory.budget_mib)
-        status = self._status_of(()) | {"memory": memory}
+        status = self._status_of(()) | {"memory": memory, "level": self._node.levels.to_json()}
         reported: list[Problem] = []
         for module in self._modules:
             keys, module_problems = module.report()
@@ -243,6 +247,7 @@ class RegionNode:
         for module in self._modules:
             await module.load()
         await record_start(self._config, self._log)
+        await Retries("levels.unread").until_done(self._node.levels.catch_up)
 
     async def _load_until(self, stop: asyncio.Event) -> None:
         """Loading may wait long for Kafka, and has nothing to hand over."""
@@ -282,7 +287,8 @@ class RegionNode:
 
     def _member(self) -> Member:
         config = self._config
-        member = Member(config.node_name, config.web_url, frozenset(), CAPABILITIES, frozenset())
+        roles = frozenset({f"{LEVEL}{OWN_LEVEL}"})
+        member = Member(config.node_name, config.web_url, frozenset(), CAPABILITIES, roles)
         for module in self._modules:
             member = module.announce(member)
         return member
@@ -297,6 +303,9 @@ class RegionNode:
         if (own in before) != (own in self._namesakes):
             for module in self._modules:
                 module.rename(distinct_name(own, socket.gethostname(), self._namesakes))
+
+    async def _note_levels(self, app: faust.App, *_: object, **__: object) -> None:
+        self._node.levels.assign(members(app))
 
     def _add_console(self, server: Server) -> None:
         config, evicted = self._config, self._node.membership.evicted
@@ -316,6 +325,7 @@ class RegionNode:
             partial(nodes, app),
             ResidencyGate(membership, self._mirror.gate.copy_refusal),
         )
+        neighbours = replace(neighbours, members=partial(members, app))
         cheap = [module for module in self._modules if module.has_cheap_status]
         server = Server(app, neighbours, Forwarder(neighbours), partial(self._status_of, cheap))
         registry = CollectorRegistry()
@@ -323,12 +333,15 @@ class RegionNode:
         ProcessCollector(registry=registry)
         dispatcher = dispatcher_of(server.web)
         dispatcher.forwarder = server.forwarder
+        dispatcher.region_level = lambda: self._node.levels.region_level
         registry.register(dispatcher)
         shown_config = config.model_dump(mode="json")
         routes.add_routes(server.web, self.status, registry, shown_config, self._is_serving)
         faust_pages.add_routes(server.web, app)
         follow_assignment(app, self._note_namesakes)
         app.task(supervised(partial(refuse_outdated_members, app, self._fail)))
+        app.on_partitions_assigned.connect(self._note_levels)
+        app.task(supervised(self._node.levels.run))
         app.task(supervised(self._probe.run))
         app.task(supervised(self._lost_settings.run))
         if config.state.enabled:

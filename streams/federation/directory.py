@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pydantic import BaseModel, ConfigDict
 
+from schemas.levels import LOWEST_LEVEL
 from streams.security.gate import Restrictions
 from streams.security.residency import Residency
 
@@ -26,10 +27,11 @@ class RegionEntry(BaseModel):
         is_replicated: Its `state.replicated`.
         key_spaces: Its residency rules; likewise `topics` and `clear_text`.
         merge_rules: Those that its group asks for; 0 until that has formed. Only 0.8.0 reads it.
-        notes_reviews: All its nodes say in their log how far that is reviewed.
+        notes_reviews: Its log says how far it is reviewed. An old stored entry may deny that.
         gaps_until_ms: By key-space, the append time up to which records that it forwards may have
             gaps that their origins' present rules do not explain.
-        erases: All its nodes carry out requests to erase.
+        erases: Always set, because 0.8.0 looks for it.
+        level: The lowest release level of its nodes. A node of 0.8.0 drops it.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -45,6 +47,7 @@ class RegionEntry(BaseModel):
     notes_reviews: bool = False
     gaps_until_ms: Mapping[str, int] = {}
     erases: bool = False
+    level: int = LOWEST_LEVEL
 
     @property
     def restrictions(self) -> Restrictions:

@@ -8,7 +8,6 @@ from streams.move.link.session import MoveLink
 from streams.move.mover import Mover
 from transport.amst.traffic import Traffic
 from transport.frame import FrameType
-from transport.messages import MOVE_SKIPS
 from transport.session.control import MOVE_FLOW
 
 
@@ -29,7 +28,6 @@ class ImageSender(Channel):
         self._link.transfer_s = self._port.status.control.transfer_s
         self._link.room_bytes = partial(self._port.room_bytes, MOVE_FLOW)
         self._link.is_listed = self._port.is_listed
-        self._link.has_skips = MOVE_SKIPS in self._port.session.capabilities
 
     def needs_session(self) -> bool:
         """See `Channel`. A reconnect would prolong a guest's pause, or fail its move."""

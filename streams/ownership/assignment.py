@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
+from schemas.levels import LOWEST_LEVEL
 from streams.ownership.moves import Progress, Steps, plan_steps
 
 STATE: Final = "state"
@@ -25,17 +26,20 @@ VERIFIED: Final = "verified:"
 UNVERIFIED: Final = "unverified:"
 # Followed by its link address. It is a role because leaders pass those on.
 LINK: Final = "link:"
+LEVEL: Final = "level:"  # followed by its release level; likewise
 
-MIRROR_SHARES: Final = "mirror-shares"
-LOG_FAILOVER: Final = "log-failover"
-NOTES_REVIEWS: Final = "notes-reviews"  # in `dwcp.state`, for peers that read it directly
-UNEVEN_BUCKETS: Final = "uneven-buckets"  # the first that only releases from 0.6.0 on announce
-ERASES: Final = "erases"  # carries out requests to erase
-REROUTES: Final = "reroutes"  # appends misplaced changes to their own partitions
-TABLES: Final = "tables"  # loads and publishes shared tables
+# What 0.8.0 looks for. A member that lacks one is older, and is refused. Add none: see `Feature`.
 CAPABILITIES: Final = frozenset(
-    {MIRROR_SHARES, LOG_FAILOVER, NOTES_REVIEWS, UNEVEN_BUCKETS, ERASES, REROUTES, TABLES}
-)  # what this release announces
+    {
+        "erases",
+        "log-failover",
+        "mirror-shares",
+        "notes-reviews",
+        "reroutes",
+        "tables",
+        "uneven-buckets",
+    }
+)
 MERGED_TOPIC: Final = "merged-topic"  # announced only by a node that has `state.merged_topic` on
 # Nodes of 0.8.0 switch their logs only where the group and all regions ask for these rules.
 MERGE_RULES_2: Final = "merge-rules-2"
@@ -62,6 +66,12 @@ class Member(NamedTuple):
     capabilities: frozenset[str] = frozenset()
     roles: frozenset[str] = ROLES
     progress: Progress | None = None
+
+    @property
+    def level(self) -> int:
+        """Its release level."""
+        numbers = (role.removeprefix(LEVEL) for role in self.roles if role.startswith(LEVEL))
+        return next((int(number) for number in numbers if number.isdecimal()), LOWEST_LEVEL)
 
     def encode(self) -> bytes:
         """Write it for the group."""
@@ -196,7 +206,7 @@ def plan_state(
     holds = {id_: member.holds for id_, member in members.items() if STATE in member.roles}
     reports = {id_: report for id_ in holds if (report := members[id_].progress) is not None}
     steps = dict.fromkeys(members, Steps())
-    if len(reports) < len(holds):  # an outdated member would take no step
+    if len(reports) < len(holds):  # a stranger would take no step
         return share(holds, partition_count), steps
     staying = {id_: held for id_, held in holds.items() if not reports[id_].is_leaving}
     targets = share(staying or holds, partition_count)
@@ -211,8 +221,7 @@ def assign(members: Mapping[str, Member], partition_count: int) -> dict[str, Ass
         capabilities |= {MERGED_TOPIC}
     capabilities |= {MERGE_RULES_2}
     partitions = assign_state(members, partition_count)
-    # Members of 0.6.0 still work beside one of 0.1.0, but only without shares.
-    shares = _mirror_shares(members) if MIRROR_SHARES in capabilities else {}
+    shares = _mirror_shares(members)
     if shares and sum(len(partitions[id_]) for id_ in shares) < partition_count:
         partitions = share({id_: partitions[id_] for id_ in shares}, partition_count)
     return {
@@ -254,7 +263,7 @@ def encode_owners(
 
 
 def decode_assignment(data: bytes, state_partitions: Iterable[int]) -> Assignment:
-    """Read a member's own part of what `encode_owners` wrote; a leader of 0.1.0 writes none."""
+    """Read a member's own part of what `encode_owners` wrote."""
     document = _json_object(data)
     rows = document.get("owners", []) if document.get("share") else []
     # The rows are ordered by member id, so this is the order of `_mirror_shares`.

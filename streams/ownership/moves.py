@@ -18,7 +18,7 @@ _NONE: frozenset[int] = frozenset()
 
 
 class Progress(NamedTuple):
-    """What a member reports about moves. An outdated one reports nothing.
+    """What a member reports about moves.
 
     Attributes:
         generation: Of its last assignment.

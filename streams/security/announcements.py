@@ -20,7 +20,7 @@ from streams.security.gate import Restrictions
 from streams.settings_keys import SettingPrefix
 
 PREFIX: Final = SettingPrefix.RESTRICTIONS
-ROLE: Final = "restrictions:"  # and the digest of its file's; a node up to 0.6.0 has no such role
+ROLE: Final = "restrictions:"  # and the digest of its file's
 EQUAL_MAX: Final = 100  # absent nodes that are remembered for equal restrictions
 
 
@@ -117,11 +117,6 @@ def role_of(restrictions: Restrictions) -> str:
     """Return the role by which a node tells its consumer group what its file restricts."""
     rules = (restrictions.topics, restrictions.key_spaces)
     return ROLE + _digest([*rules, restrictions.clear_text, restrictions.is_replicated])
-
-
-def is_older(member: Member) -> bool:
-    """Tell whether a member's release neither makes announcements nor reads them."""
-    return not any(role.startswith(ROLE) for role in member.roles)
 
 
 def files_of(

@@ -85,7 +85,7 @@ async def _append(log_: Log, region: str, act: Mapping[str, Any]) -> int:
             number = latest[-1]["number"] + 1 if latest else 1
             mode = {_UNFENCED: True} if log_ in _WITHOUT_TRANSACTIONS else {}
             previous = hash_of(latest[-1]) if latest else ""
-            full = _read(
+            full = read_act(
                 dump_text({"number": number, **act, **mode, "previous": previous}).encode()
             )
             record = NewRecord(None, dump_text(full).encode())
@@ -141,7 +141,7 @@ def _counted(records: Iterable[LogRecord]) -> list[Act]:
     """Leave out the acts that have lost a race. Between two fenced writers there is none."""
     acts: list[Act] = []
     has_unfenced = False
-    for act in (_read(record.value or b"") for record in records):
+    for act in (read_act(record.value or b"") for record in records):
         has_unfenced |= _UNFENCED in act
         if not (has_unfenced and acts and 0 < act["number"] <= acts[-1]["number"]):
             acts.append(act)
@@ -192,7 +192,7 @@ def _is_secret(name: str) -> bool:
     return any(word in name.lower() for word in _SECRET)
 
 
-def _read(value: bytes) -> Act:
+def read_act(value: bytes) -> Act:
     """Return an act; what somebody else wrote there as one that fits nowhere."""
     try:
         act = json.loads(value)

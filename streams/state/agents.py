@@ -27,7 +27,6 @@ from connectors.retries import Retries
 from connectors.supervisor import Fail, supervised, vital
 from schemas.errors import LogError, WriterFencedError
 from streams import topics
-from streams.ownership.assignment import REROUTES
 from streams.state.partitions.owning.handover import Handover
 from streams.state.partitions.owning.maintenance import EXPIRY_S, MARK_MS, Maintenance
 from streams.state.partitions.owning.manager import PartitionManager
@@ -53,7 +52,7 @@ def add_agents(app: Any, manager: PartitionManager, snapshots: SnapshotTimes, fa
     _add_timers(app, manager, snapshots)
 
 
-def follow_group(app: Any, manager: PartitionManager, handover: Handover, fail: Fail) -> None:
+def follow_group(app: Any, handover: Handover, fail: Fail) -> None:
     """Tell the partitions of each rebalance of a Faust app that is not started."""
 
     async def on_assigned(_: Any, assigned: Any, **__: Any) -> None:
@@ -62,8 +61,6 @@ def follow_group(app: Any, manager: PartitionManager, handover: Handover, fail: 
         ]
         with vital(fail):
             assert by_topic[0] == by_topic[1], f"topics shared out differently: {by_topic}"
-            capabilities = app.transport.assignor.assignment.capabilities
-            manager.context.detours.is_agreed = REROUTES in capabilities
             steps = app.transport.assignor.steps
             confirm = app.consumer.confirm_membership
             handover.follow(app.consumer_generation_id, by_topic[0], steps, confirm)

@@ -1,8 +1,9 @@
-"""Serves the operation that retires nodes, so that their restrictions no longer bind the region."""
+"""Serves the retirement of nodes, whose restrictions and levels then no longer count."""
 
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
+from streams.federation.io.levels import Levels
 from streams.security.announcements import Announcement
 from streams.security.io.region_restrictions import RegionRestrictions
 from streams.web.api import peers as api
@@ -11,7 +12,9 @@ from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
 
 
-def add_routes(app: web.Application, region: str, restrictions: RegionRestrictions) -> None:
+def add_routes(
+    app: web.Application, region: str, restrictions: RegionRestrictions, levels: Levels
+) -> None:
     """Add the route."""
 
     async def retire(call: Call[Query, api.NamedNodes]) -> object:
@@ -19,7 +22,8 @@ def add_routes(app: web.Application, region: str, restrictions: RegionRestrictio
         await restrictions.lease.renew()
         retired = [one for name in names for one in _absent(name, restrictions)]
         await restrictions.retire(retired)
-        return {"region": region, "retired": sorted({one.node for one in retired})}
+        older = await levels.retire(names, restrictions.own.node)
+        return {"region": region, "retired": sorted(older | {one.node for one in retired})}
 
     bind(app, api.RETIRE, retire)
 

@@ -20,8 +20,9 @@ import structlog
 from connectors.kafka.log import REQUEST_TIMEOUT_MS, KafkaLog
 from schemas.addresses import url_host
 from schemas.errors import DwcpError, OutdatedSiblingError
+from schemas.levels import LOWEST_LEVEL, RELEASES
 from schemas.safe_text import safe_text
-from streams.ownership.assignment import UNEVEN_BUCKETS, Assignment, Member, Owner
+from streams.ownership.assignment import CAPABILITIES, Assignment, Member, Owner
 from streams.ownership.io.assignor import SharingAssignor
 from streams.worker.batch_delivery import TopicRound
 from streams.worker.faust_driver import PromptTransport
@@ -191,13 +192,13 @@ def follow_assignment(app: faust.App, listener: Callable[[Assignment], None]) ->
 
 
 def has_outdated_member(app: faust.App) -> bool:
-    """Tell whether the group's last generation has a member of a release before 0.6.0."""
+    """Tell whether the group's last generation has a member below the lowest level."""
     assignor: SharingAssignor = app.transport.assignor
-    return bool(assignor.members) and UNEVEN_BUCKETS not in assignor.assignment.capabilities
+    return bool(assignor.members) and not CAPABILITIES.issubset(assignor.assignment.capabilities)
 
 
 async def refuse_outdated_members(app: faust.App, fail: Callable[[BaseException], None]) -> None:
-    """Call `fail` if the group keeps a member of a release before 0.6.0.
+    """Call `fail` if the group keeps a member below the lowest level.
 
     One that was killed amid a rebalance stays a member until its session ends, so wait for that.
     """
@@ -208,7 +209,9 @@ async def refuse_outdated_members(app: faust.App, fail: Callable[[BaseException]
         if not has_outdated_member(app):
             since_s = None
             continue
-        error = OutdatedSiblingError(member.node for member in members(app))
+        error = OutdatedSiblingError(
+            [member.node for member in members(app)], RELEASES[LOWEST_LEVEL]
+        )
         if since_s is None:
             since_s = time.monotonic()
             log.warning("node.outdated_sibling", text=str(error), exits_in_s=patience_s)

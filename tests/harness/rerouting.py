@@ -1,7 +1,9 @@
 """A region whose producers choose any partition, and whose node a test can kill at any step."""
 
 import asyncio
+import contextlib
 import json
+from unittest.mock import AsyncMock, patch
 
 from connectors.log import NewRecord
 from connectors.regions import claim_region, record_partition_count
@@ -9,6 +11,9 @@ from schemas.partitioning import partition_of
 from streams import topics
 from streams.state.admin.operators import dead_letters, replay_letter
 from streams.state.admin.resending import Resender
+from streams.state.partitions.applying.runs import RunApplier
+from streams.state.partitions.owning.partition import OwnedPartition
+from streams.state.partitions.owning.surplus import SurplusPartitions
 from tests.harness.memory_region import MemoryRegion, new_cluster, wall_ms
 
 COUNT = 4
@@ -18,11 +23,22 @@ def elsewhere(entity_id, step=1):
     return (partition_of(entity_id, COUNT) + step) % COUNT
 
 
+@contextlib.contextmanager
+def without_rerouting():
+    """Give misplaced changes the dead letters that releases up to 0.6.0 have stored."""
+    with (
+        patch.object(RunApplier, "_letters_due", lambda *arguments: arguments[-1].rejected),
+        patch.object(SurplusPartitions, "_follow", AsyncMock()),
+        patch.object(OwnedPartition, "settle_detours", AsyncMock()),
+    ):
+        yield
+
+
 class ReroutingRegion(MemoryRegion):
-    """The region `ams`. `is_upgraded` says whether all its nodes can reroute."""
+    """The region `ams`."""
 
     def __init__(self, cluster=None, **options):
-        self.ahead_ms, self.is_upgraded = 0, True
+        self.ahead_ms = 0
         cluster = cluster or new_cluster(clock=lambda: wall_ms() + self.ahead_ms, **options)
         super().__init__("ams", cluster)
 
@@ -46,7 +62,6 @@ class ReroutingRegion(MemoryRegion):
         if not keeps_zombie:
             await self.kill()
         self.replace_node()
-        self.manager.context.detours.is_agreed = self.is_upgraded
         await self.manager.recover_all()
         return self
 
@@ -62,7 +77,7 @@ class ReroutingRegion(MemoryRegion):
     async def settle(self):
         await self.manager.maintenance.watch_logs()
         async with asyncio.timeout(30):
-            for owned in self.manager.active.values() if self.is_upgraded else ():
+            for owned in self.manager.active.values():
                 await owned.settle_detours()
             for owned in self.manager.active.values():
                 await owned.settle(with_amendments=True)

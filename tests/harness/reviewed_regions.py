@@ -15,6 +15,7 @@ from streams.state.crdt.outcomes import Position
 from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
 from streams.state.partitions.applying.write_reader import WriteReader
 from streams.state.rules.amending import Amending
+from streams.state.rules.sweeping import GarbageSweep
 from streams.state.snapshots.format import (
     MANIFEST_KEY,
     SnapshotReader,
@@ -109,7 +110,9 @@ class Region:
         neighbours = [region.state.vector for region in self.world if region is not self]
         for bucket in range(BUCKET_COUNT):
             if self.name in self.state.switches:
-                self.amending.sweep(bucket, members, neighbours)
+                GarbageSweep(self.name, self.state, self.amending).sweep(
+                    bucket, members, neighbours
+                )
             self.state.collect(bucket, members)
 
     def restart(self):

@@ -23,7 +23,7 @@ from streams.state.admin.dump_restorer import DumpRestorer
 from streams.state.admin.operators import dead_letters, replay_letter
 from streams.state.admin.resending import Resender
 from tests.harness.memory_region import MemoryRegion, wall_ms
-from tests.harness.rerouting import ReroutingRegion, elsewhere
+from tests.harness.rerouting import ReroutingRegion, elsewhere, without_rerouting
 
 COUNT, GROWN = 4, 6
 SIBLINGS = (topics.STATE, topics.REPLICA, topics.SNAPSHOTS, topics.MIRROR)
@@ -81,16 +81,14 @@ async def test_our_writers_keep_to_the_recorded_count():
 
 
 @pytest.mark.parametrize("form", [{}, {"__faust": {}}])
-async def test_stock_writes_degrade_health_until_all_nodes_are_upgraded(form):
+async def test_stock_writes_degrade_health_until_their_stored_letters_are_replayed(form):
     async with ReroutingRegion() as region:
-        region.is_upgraded = False
-        await region.restart()
         region.cluster.grow(topics.STATE, GROWN)
-        await produce_as_stock(region, add={"/n": 1}, **form)
-        await region.settle()
-        assert "Upgrade all nodes" in await watch(region)
+        with without_rerouting():
+            await produce_as_stock(region, add={"/n": 1}, **form)
+            await region.settle()
+            await region.kill()
 
-        region.is_upgraded = True
         await (await region.restart()).settle()
         assert "dwcp deadletter replay --reason WrongPartition" in await watch(region)
         await region.replay_letters()

@@ -179,7 +179,7 @@ async def test_a_copy_of_another_protocol_leaves_the_status_alone(monkeypatch):
     async with new_world() as world:
         await mirroring(world)
         before = what_east_knows(world)
-        monkeypatch.setattr(outbound, "PROTOCOL_MIN", 9)
+        monkeypatch.setattr(outbound, "LOWEST_LEVEL", 9)
         await other_west(world).start()
         await pause_s(5)
         assert what_east_knows(world) == before

@@ -30,11 +30,11 @@ async def world():
         yield world
 
 
-@pytest.fixture(params=["current", "older"])
-def _either_release(request):
+@pytest.fixture(params=["compiled", "python"])
+def _either_build(request):
     """Let nodes also speak with no more than the required capabilities."""
-    older = partial(frozenset, REQUIRED)
-    announced = events.supported_capabilities if request.param == "current" else older
+    in_python = partial(frozenset, REQUIRED)
+    announced = events.supported_capabilities if request.param == "compiled" else in_python
     with patch.object(events, "supported_capabilities", announced):
         yield
 
@@ -84,8 +84,8 @@ async def crossing_s(world, size_bytes=SMALL):
     return time.monotonic() - began_s
 
 
-@pytest.mark.long_except("older-1-1", "older-4-1", "older-4-4")
-@pytest.mark.usefixtures("_either_release")
+@pytest.mark.long_except("python-1-1", "python-4-1", "python-4-4")
+@pytest.mark.usefixtures("_either_build")
 @pytest.mark.parametrize(("stream_count", "lost_count"), [(1, 1), (4, 1), (4, 4)])
 async def test_lost_streams_are_replaced_within_their_session(world, stream_count, lost_count):
     proxy = Proxy(world["west"])
@@ -230,8 +230,8 @@ async def session_takes(world, proxy, within_s):
     return await world.until(is_there, within_s, f"session at {proxy.address}")
 
 
-@pytest.mark.long_except("older")
-@pytest.mark.usefixtures("_either_release")
+@pytest.mark.long_except("python")
+@pytest.mark.usefixtures("_either_build")
 async def test_traffic_returns_to_the_better_path_and_a_backlog_takes_both(world):
     backup, main = Proxy(world["west"], 300), Proxy(world["west"], 10)
     await start(world)

@@ -29,7 +29,7 @@ from tests.harness.events import batch, event, patch, put
 from tests.harness.memory_region import wall_ms
 from tests.harness.oracles.json_document import JsonDocument
 from tests.harness.random_changes import any_change, vm_change
-from tests.harness.rerouting import COUNT, ReroutingRegion, elsewhere
+from tests.harness.rerouting import COUNT, ReroutingRegion, elsewhere, without_rerouting
 from tests.harness.reviewed_regions import World as ReviewedRegions
 from tests.harness.reviewed_regions import avro_change
 from tests.harness.simulated.nodes.world import LEAN, World
@@ -241,16 +241,14 @@ async def test_an_invalid_change_gets_one_dead_letter_and_holds_up_no_other(sour
 
 
 async def test_dead_letters_from_before_the_upgrade_stay_and_count_once(region):
-    region.is_upgraded = False
-    await region.restart()
-    await region.produce(AWAY, ADD)
-    await region.settle()
-    await region.replay_letters()
-    await region.produce(AWAY, ADD)
-    await region.settle()
-    await region.kill()
+    with without_rerouting():
+        await region.produce(AWAY, ADD)
+        await region.settle()
+        await region.replay_letters()
+        await region.produce(AWAY, ADD)
+        await region.settle()
+        await region.kill()
     await region.produce(AWAY, ADD)  # no older node has seen this one
-    region.is_upgraded = True
     await (await region.restart()).settle()
     assert (region.shown("e"), await region.reasons()) == ({"n": 2}, ["WrongPartition"])
 
@@ -259,13 +257,10 @@ async def test_dead_letters_from_before_the_upgrade_stay_and_count_once(region):
     assert (region.shown("e"), await region.reasons()) == ({"n": 3}, [])
 
 
-async def test_the_letter_that_an_older_owner_writes_for_a_rerouted_change_doubles_nothing(
-    region, monkeypatch
-):
+async def test_the_letter_that_an_older_owner_writes_for_a_rerouted_change_doubles_nothing(region):
     await region.produce(AWAY, ADD)
     await region.settle()
-    with monkeypatch.context() as older:
-        older.setattr(detour.Detour, "take", lambda *_: False)
+    with without_rerouting():
         await region.restart()
     assert await region.reasons() == ["WrongPartition"]
 

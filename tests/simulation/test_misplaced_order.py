@@ -11,6 +11,7 @@ import pytest
 
 from connectors.log import NewRecord
 from connectors.memory.log import MemoryWriter
+from schemas.levels import LOWEST_LEVEL
 from schemas.partitioning import partition_of
 from streams import topics
 from streams.state.admin.operators import dead_letters
@@ -206,6 +207,7 @@ async def test_no_write_waits_for_a_node_that_does_not_know_the_question(monkeyp
         return ask(forwarder, url.replace("/detours", "/unknown"), **options)
 
     monkeypatch.setattr(Forwarder, "ask", ask_older)
+    monkeypatch.setattr("dwcp.node.region_node.OWN_LEVEL", LOWEST_LEVEL)
     async with started("east", node_count=2) as world:
         await misplace_one(world["east"])
 

@@ -1,10 +1,9 @@
-"""Nodes of a release before 0.6.0 are refused, as peers and as siblings."""
+"""Nodes of a release before 0.7.0 are refused, as peers and as siblings."""
 
 from schemas.errors import OutdatedSiblingError
-from streams.ownership.assignment import UNEVEN_BUCKETS
 from tests.harness.simulated.topology import federate, simulated
 
-NEW_IN_0_6 = {"kept-deltas", "move-lookups", "siblings", "state-parcels"}
+NEW_IN_0_7 = {"mirror-origins", "move-skips", "refills"}
 
 
 def causes(region):
@@ -16,14 +15,14 @@ async def test_a_refused_peer_is_waited_for_and_gets_everything_after_its_upgrad
     world = await federate(["ab"])
     a, b = world
     await world.start("a")
-    b.launch().lacking = NEW_IN_0_6
+    b.launch().lacking = NEW_IN_0_7
 
     await world.sleep(10)
     await world.write_everywhere()
     await world.sleep(10)
 
     for region in world:
-        assert any("upgrade all nodes of b to 0.6.0 first" in cause for cause in causes(region))
+        assert any("upgrade all nodes of b to 0.8.0 first" in cause for cause in causes(region))
     assert a.entities().isdisjoint(b.entities())
     assert a.node.membership.standings == {"b": "active"}  # so tombstones and bounded reads wait
     b.kill()
@@ -36,7 +35,7 @@ async def test_a_refused_peer_that_is_lost_counts_as_silent():
     world = await federate(["ab"])
     a, b = world
     await world.start("a")
-    b.launch().lacking = NEW_IN_0_6
+    b.launch().lacking = NEW_IN_0_7
     await world.sleep(60)
     assert [link["state"] for link in a.node.status()["links_in"]] == ["refused"]
     assert not a.node.module("links").silences()
@@ -45,7 +44,7 @@ async def test_a_refused_peer_that_is_lost_counts_as_silent():
     await world.sleep(90)
 
     assert [silence.region for silence in a.node.module("links").silences()] == ["b"]
-    assert "0.6.0 first" not in str(causes(a))
+    assert "0.8.0 first" not in str(causes(a))
     assert [link["state"] for link in a.node.status()["links_in"]] == ["down"]
 
 
@@ -59,7 +58,7 @@ async def joined_by_an_outdated_member():
     node = region.node
     assert node.mirror.slots
     outdated = region.launch(group={"session_timeout_s": 60})
-    outdated.lacking = {UNEVEN_BUCKETS}
+    outdated.lacking = {"reroutes"}
     await world.until(lambda: "node.outdated_sibling" in str(world.events), 10, "the warning")
     return world, node, outdated
 
@@ -73,7 +72,7 @@ async def test_a_node_gives_up_the_mirror_beside_an_outdated_sibling_and_then_ex
     await world.until(lambda: node.error, 30, "the exit")
 
     assert isinstance(node.error, OutdatedSiblingError)
-    assert "(a-0, a-1) runs a release before 0.6.0" in str(node.error)
+    assert "(a-0, a-1) runs a release before 0.8.0" in str(node.error)
 
 
 @simulated

@@ -38,7 +38,6 @@ from tests.harness.events import batch
 from tests.harness.memory_region import new_cluster
 from tests.harness.reviewed_regions import DAY_MS, avro_change
 from tests.harness.stepped_sites import Site, switched_sites, sync
-from transport.messages import supported_capabilities
 
 VM = {"power": "on", "net": {"ip": 1, "mtu": 1}, "disks": []}
 IMPOSSIBLE = {"/disks/7/gb": 1}
@@ -499,7 +498,7 @@ async def test_a_state_transfer_shows_no_type_of_a_refused_change(sites):
     bucket, units = bucket_of("vm"), asyncio.Queue()
     at_ams = StateTransfers(ams.manager, lambda: None, lambda: Rulebook("ams"), None, None)
     at_iad = StateTransfers(iad.manager, lambda: None, lambda: Rulebook("iad"), None, None)
-    giver = StateGiver(at_ams, "iad", supported_capabilities(), units.put_nowait)
+    giver = StateGiver(at_ams, "iad", units.put_nowait)
     taker = StateTaker(at_iad, "ams", giver.on_order)
     giver.offer(0, "ams", ams.partition.state.vector["ams"])
     giving = asyncio.ensure_future(giver.run())

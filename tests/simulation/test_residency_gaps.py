@@ -11,7 +11,6 @@ from streams.federation.gaps import Gaps, gaps_by_rules, published_gaps
 from streams.settings_topic import save_setting
 from streams.state.crdt.partition import bucket_of
 from streams.state.gossip import leftovers
-from streams.state.gossip.gaps import missed_on
 from streams.state.repair import inventory, refiller
 from streams.state.repair.refill import Refill
 from streams.topics import MERGED, REPLICA, SETTINGS
@@ -19,7 +18,6 @@ from tests.harness.simulated.aged import Aged
 from tests.harness.simulated.changing_rules import random_schedule
 from tests.harness.simulated.topology import enter, federate, simulated
 from tests.harness.web_node import encrypted
-from transport.messages import REFILLS
 
 ANN = "patients/ann"
 BOB = "patients/bob"
@@ -159,37 +157,6 @@ async def test_a_rule_for_another_key_space_does_not_hide_a_forwarded_gap():
     await restart(world["n"])
     await world.sleep(3)
     assert not incomplete(world["n"])
-
-
-@pytest.mark.long
-@simulated
-async def test_a_gap_behind_a_forwarder_that_publishes_none_is_reported(monkeypatch):
-    monkeypatch.setattr("streams.federation.io.directory_store.published_gaps", lambda *_: {})
-    world = await enter(Aged(["ab", "bn"], {name: {"patients": [], "cards": []} for name in "ab"}))
-    await world.start("a")
-    world["b"].launch().lacking = {REFILLS}
-    await world.sleep(3)
-    await put(world, "a")
-    await world["b"].stop()
-    for name in "abn":
-        world[name].configure(residency={"key_spaces": {"patients": ["a", "b", "n"], "cards": []}})
-    await restart(world["a"])
-    world["b"].launch().lacking = {REFILLS}
-    await world["n"].start()
-    await world.sleep(6)
-    assert "changes of a to patients" in incomplete(world["n"])
-
-    await restart(world["b"])
-    await ends_with(world, "n", {"by": "a"})
-
-
-def test_a_gap_that_the_present_rules_explain_raises_no_suspicion_behind_an_older_forwarder():
-    directory = Directory()
-    for name in "ab":
-        directory.announce(name, RegionEntry(key_spaces={"patients": ("b", "n"), "cards": ()}), 100)
-
-    assert missed_on(directory, "abn", 100, None) == {"patients"}
-    assert missed_on(directory, "abn", 101, None) == set()
 
 
 async def replaced(*, has_expired):
@@ -354,7 +321,7 @@ async def test_a_region_s_own_rule_withholds_nothing_that_it_reads_from_a_peer_s
 
 @pytest.mark.long("test_gaps_that_an_earlier_release_stored_revive_nothing")
 @simulated
-async def test_gaps_that_the_last_release_stored_are_kept_and_refilled():
+async def test_gaps_that_were_stored_without_times_are_refilled():
     world = await enter(Aged(["ab"], {"a": {"patients": []}}))
     await world.start()
     await world.sleep(3)
@@ -367,12 +334,7 @@ async def test_gaps_that_the_last_release_stored_are_kept_and_refilled():
     log = MemoryLog(world["b"].cluster)
     world["b"].cluster.truncate(SETTINGS, 0, world["b"].cluster.offsets(SETTINGS)[0][1])
     await save_setting(log, "directory/a", stored)
-    older = world["b"].launch()
-    older.lacking = {REFILLS}
-    await world.sleep(10)
-    assert "changes of a to patients" in incomplete(world["b"])
-
-    await restart(world["b"])
+    await world["b"].start()
     await ends_with(world, "b", {"by": "a"})
 
 

@@ -10,7 +10,6 @@ import pytest
 from connectors.log import NewRecord, TopicSpec
 from dwcp.client.http import get_text
 from schemas.partitioning import partition_of
-from streams.ownership import assignment
 from tests.harness.cli import typed
 from tests.harness.simulated.tables import TOPIC, sites
 from tests.harness.web_node import encrypted
@@ -94,15 +93,6 @@ async def test_a_refusal_names_its_reason_and_leaves_no_declaration(east):
     await node.post("/state", {"entity": entity, "document": None})
     done = await typed("table add used", node)
     assert (done.exit_code, "east has no topic used, so it only reads" in done.stdout) == (0, True)
-
-
-async def test_a_region_with_older_nodes_refuses():
-    async with sites("east") as (east,):
-        await east.region.world.start()
-        tables = east.region.node.module("tables").tables
-        tables.assign(assignment.Assignment(frozenset()), ())
-        assert "too old for tables" in (await run(east, "add orders", 3))["error"]["message"]
-        assert not tables.declared()
 
 
 async def test_a_table_in_a_file_is_neither_removed_nor_changed():

@@ -6,8 +6,7 @@ import pytest
 from click.testing import CliRunner
 
 from dwcp.cli import main
-from dwcp.node.health.restrictions import federation_problems, name_problems, older_node_problems
-from streams.ownership.assignment import Owner
+from dwcp.node.health.restrictions import federation_problems, name_problems
 from streams.security.announcements import EQUAL_MAX, Announcement, surplus
 from streams.security.gate import Restrictions
 
@@ -53,19 +52,6 @@ def test_a_rule_that_a_pattern_repeats_is_no_difference():
 def test_a_misspelt_region_is_told_from_a_spare_name(regions, remedy):
     remedies = [problem.remedy for problem in name_problems(patients(regions), KNOWN)]
     assert [text.startswith(remedy) for text in remedies] == [True] * bool(remedy)
-
-
-@pytest.mark.parametrize(
-    ("file", "binding", "severities"),
-    [
-        (patients(None), patients(None), []),
-        (patients([]), patients(None), ["degraded"]),
-        (None, patients([]), ["unknown"]),
-    ],
-)
-def test_an_older_node_matters_only_under_restrictions(file, binding, severities):
-    problems = older_node_problems({Owner("a-1", ""): file}, binding)
-    assert [problem.severity for problem in problems] == severities
 
 
 def test_absent_nodes_are_forgotten_only_while_many_others_repeat_them():

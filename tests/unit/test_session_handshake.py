@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from schemas.errors import ChecksumError, PeerRefusedError, UnexpectedMessageError
+from schemas.levels import OWN_LEVEL
 from tests.harness.releases import VERSIONS
 from tests.harness.sessions import AMS, IAD, TOKEN, frames, inbound, outbound, tell
 from tests.harness.upgrade.recorded import RECORDINGS
@@ -96,7 +97,8 @@ def test_a_peer_that_breaks_a_rule_is_refused_and_both_sides_know_which(
 
 
 @pytest.mark.parametrize(
-    ("low", "high", "remedy"), [(3, 4, "upgrade the older side"), (1, 1, "0.6.0 first")]
+    ("low", "high", "remedy"),
+    [(OWN_LEVEL + 1, 99, "upgrade the older side"), (1, 1, "0.8.0 first")],
 )
 def test_a_peer_that_speaks_no_version_of_ours_is_refused(low: int, high: int, remedy: str) -> None:
     (hello,) = frames(outbound().control_to_send())
@@ -127,9 +129,9 @@ def test_a_version_that_we_did_not_offer_is_an_error() -> None:
     out, into = outbound(), inbound()
     into.welcome({})
     (welcome,) = frames(into.control_to_send())
-    record = read_message(welcome) | {"protocol": 3}
+    record = read_message(welcome) | {"protocol": 99}
 
-    with pytest.raises(UnexpectedMessageError, match="protocol 3"):
+    with pytest.raises(UnexpectedMessageError, match="protocol 99"):
         out.receive_control(encode_frame(message_frame(FrameType.WELCOME, record)), 0, 0)
 
 
@@ -207,7 +209,7 @@ def test_damage_in_the_first_frame_is_noticed() -> None:
 @pytest.mark.parametrize(
     "release", ["cce596a", "4d0c8a2", "80026a5", "8f23c5ab", "c9fcbf51", "48df498b", "357f6fb9"]
 )
-def test_a_release_before_0_6_is_refused_whichever_side_dials(release):
+def test_a_release_before_0_7_is_refused_whichever_side_dials(release):
     recorded = json.loads((RECORDINGS / f"{release}.json").read_text())
     announced = frozenset(recorded["capabilities"]) - {KEYED_DELTAS}  # a node in Python lacks it
     old_dialler, listener = outbound(replace(AMS, capabilities=announced)), inbound()
@@ -215,15 +217,15 @@ def test_a_release_before_0_6_is_refused_whichever_side_dials(release):
     tell(dialler, old_listener)
     old_listener.welcome({})
 
-    if VERSIONS[release] >= "0.6.0":
+    if VERSIONS[release] >= "0.7.0":
         tell(old_dialler, listener)
         tell(old_listener, dialler)
-        assert listener.capabilities == dialler.capabilities == announced
+        assert listener.capabilities == dialler.capabilities >= announced
         return
     for source, target in ((old_dialler, listener), (listener, old_dialler)):
-        with pytest.raises(PeerRefusedError, match=r"upgrade all nodes of ams to 0\.6\.0 first"):
+        with pytest.raises(PeerRefusedError, match=r"upgrade all nodes of ams to 0\.8\.0 first"):
             tell(source, target)
-    with pytest.raises(PeerRefusedError, match=r"upgrade all nodes of iad to 0\.6\.0 first"):
+    with pytest.raises(PeerRefusedError, match=r"upgrade all nodes of iad to 0\.8\.0 first"):
         tell(old_listener, dialler)
     assert not dialler.is_established
-    assert "to 0.6.0 first" in tell(dialler, old_listener)[0].text
+    assert "to 0.8.0 first" in tell(dialler, old_listener)[0].text

@@ -11,6 +11,7 @@ from schemas.errors import (
     PeerSilentError,
     UnexpectedMessageError,
 )
+from schemas.levels import LOWEST_LEVEL
 from schemas.registry import Record, decode_bare, encode_bare
 from transport.amst.traffic import Traffic
 from transport.compact import CompactFrames, fits_compact
@@ -24,7 +25,6 @@ from transport.frame import (
 )
 from transport.messages import (
     KEYED_DELTAS,
-    PROTOCOL_MIN,
     deflated,
     inflated,
     message_frame,
@@ -85,7 +85,7 @@ class ControlConnection:
         self.identity = identity
         self.settings = settings
         self.is_established = False
-        self.protocol = PROTOCOL_MIN
+        self.level = LOWEST_LEVEL
         self.capabilities: frozenset[str] = frozenset()
         self.peer_kafka_id = ""
         self.delays = Delays()

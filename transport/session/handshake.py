@@ -3,23 +3,18 @@
 from collections.abc import Collection
 from typing import Final
 
-from schemas.errors import MalformedMessageError, PeerRefusedError, UnexpectedMessageError
+from schemas.errors import PeerRefusedError, UnexpectedMessageError
 from schemas.ids import NAME_SUFFIX
+from schemas.levels import LOWEST_LEVEL, OWN_LEVEL, RELEASES
 from schemas.registry import Record
 from transport.frame import Frame, FrameDecoder, FrameType, encode_frame
-from transport.messages import (
-    PROTOCOL_MAX,
-    PROTOCOL_MIN,
-    REQUIRED,
-    message_frame,
-    read_message,
-)
+from transport.messages import REQUIRED, message_frame, read_message
 from transport.session.events import CertifiedPeer, Identity
 
 UNKNOWN_SESSION: Final = "unknown_session"
 PROTOCOL: Final = "protocol"  # refusal of a peer with which we share no version
-OUTDATED: Final = "outdated"  # refusal of a peer that runs a release before 0.6.0
-# HELLO can get no new field, but every release ignores a capability that it does not know.
+OUTDATED: Final = "outdated"  # refusal of a peer that is below the lowest level
+# HELLO cannot get a field, because it is read before the level is known.
 _KAFKA_ID: Final = "kafka-id="
 _KAFKA_ID_CHARS_MAX: Final = 64
 
@@ -30,30 +25,9 @@ def with_kafka_id(capabilities: frozenset[str], ours: Identity) -> list[str]:
 
 
 def read_kafka_id(greeting: Record) -> str:
-    """Return the `kafka_id` of a HELLO or WELCOME. Older releases name at most their `log_id`."""
+    """Return the `kafka_id` of a HELLO or WELCOME."""
     named = (name for name in greeting["capabilities"] if name.startswith(_KAFKA_ID))
     return str(next(named, greeting["log_id"])).removeprefix(_KAFKA_ID)[:_KAFKA_ID_CHARS_MAX]
-
-
-def read_hello(frame: Frame) -> Record:
-    """Read a HELLO of any release.
-
-    The first release (635789f) says protocol 1 but speaks another: its HELLO lacks the last field.
-    It is reported as protocol 0, so that it can be refused by name.
-
-    Raises:
-        MalformedMessageError: The payload does not decode.
-    """
-    try:
-        return read_message(frame)
-    except MalformedMessageError as error:
-        try:
-            hello = read_message(frame._replace(payload=frame.payload + b"\0"))
-        except MalformedMessageError:
-            raise error from None
-        if hello["log_id"] or hello["protocol_max"] != 1:
-            raise
-        return hello | {"protocol_min": 0, "protocol_max": 0}
 
 
 def is_outdated(capabilities: Collection[str]) -> bool:
@@ -63,10 +37,11 @@ def is_outdated(capabilities: Collection[str]) -> bool:
 
 def outdated_text(node: str, region: str) -> str:
     """Say what to do about an outdated node; the operators of both regions read it."""
+    lowest = RELEASES[LOWEST_LEVEL]
     return (
-        f"node {node} of {region} runs a release before 0.6.0, which is too old for this link: "
-        f"upgrade all nodes of {region} to 0.6.0 first, and then further. What both regions write "
-        "meanwhile arrives afterwards, as far as Kafka still retains it"
+        f"node {node} of {region} runs a release before {lowest}, which is too old for this link: "
+        f"upgrade all nodes of {region} to {lowest} first, and then further. What both regions "
+        "write meanwhile arrives afterwards, as far as Kafka still retains it"
     )
 
 
@@ -98,14 +73,14 @@ def broken_rule(
         ),
         # These two come after the certificate, because status repeats the peer's name.
         PROTOCOL: (
-            hello["protocol_min"] <= PROTOCOL_MAX,
+            hello["protocol_min"] <= OWN_LEVEL,
             (
                 f"node {said.node} of {said.region} is too new to link with {ours.region}, which "
-                f"speaks protocol {PROTOCOL_MIN} to {PROTOCOL_MAX}: upgrade the older side"
+                f"speaks protocol {LOWEST_LEVEL} to {OWN_LEVEL}: upgrade the older side"
             ),
         ),
         OUTDATED: (
-            hello["protocol_max"] > 1 and not is_outdated(hello["capabilities"]),
+            hello["protocol_max"] >= LOWEST_LEVEL and not is_outdated(hello["capabilities"]),
             outdated_text(said.node, said.region),
         ),
         "region_equal": (

@@ -5,6 +5,7 @@ from types import MappingProxyType
 from typing import Final, NoReturn
 
 from schemas.errors import CreditExceededError, PeerRefusedError
+from schemas.levels import OWN_LEVEL
 from schemas.registry import Record
 from transport.amst.decoder import Payload
 from transport.amst.reassembly import FlowLimits, FlowReport
@@ -13,7 +14,7 @@ from transport.frame import Frame, FrameType
 from transport.hde.flow import Find, FlowDecoder
 from transport.hde.keyed import KeyedDecoder
 from transport.hde.unit import FLAG_KEY, Encoding, read_unit_header, unit_bytes_max
-from transport.messages import KEYED_DELTAS, LONG_SCHEMAS, PROTOCOL_MAX, positions, ranges
+from transport.messages import KEYED_DELTAS, LONG_SCHEMAS, positions, ranges, session_capabilities
 from transport.session.control import (
     BASELINE_FLOW,
     BASELINE_UNIT_BYTES_MAX,
@@ -37,7 +38,7 @@ from transport.session.events import (
     Unit,
     Urgent,
 )
-from transport.session.handshake import broken_rule, read_hello, read_kafka_id, with_kafka_id
+from transport.session.handshake import broken_rule, read_kafka_id, with_kafka_id
 from transport.session.nodes import NODES_MAX, NamedNode, node_records
 
 CREDIT_ROUND_TRIPS: Final = 4  # until an ACK, with queues, loss and the append
@@ -99,7 +100,7 @@ class InboundSession(ControlConnection):
         for frame in self._control_frames(data, now_ns):
             if frame.type is FrameType.HELLO and not self._has_hello:
                 self._has_hello = True
-                events.append(self._on_hello(read_hello(frame)))
+                events.append(self._on_hello(self._read(frame)))
             elif frame.type is FrameType.RECEIVED and self.is_established:  # see `hurry_reports`
                 self._is_hurried = True
                 self.send_reports()
@@ -121,7 +122,7 @@ class InboundSession(ControlConnection):
         """Let the peer in; `cursors` say from where its log is wanted."""
         assert cursors.keys() <= self.partitions, "cursors of partitions that are not shared"
         record = {
-            "protocol": self.protocol,
+            "protocol": self.level,
             "region": self.identity.region,
             "node": self.identity.node,
             "config_hash": self.identity.config_hash,
@@ -129,7 +130,7 @@ class InboundSession(ControlConnection):
             "cursors": positions(cursors),
             "credit_bytes": self._credit_bytes,
             "log_id": self.identity.log_id,
-            "capabilities": with_kafka_id(self.capabilities, self.identity),
+            "capabilities": with_kafka_id(self.identity.capabilities, self.identity),
             "node_id": self.identity.node_id,
         }
         self._send(FrameType.WELCOME, record)
@@ -279,8 +280,10 @@ class InboundSession(ControlConnection):
         broken = broken_rule(self.identity, record, self._certified)
         if broken is not None:
             self.refuse(*broken)
-        self.protocol = min(PROTOCOL_MAX, record["protocol_max"])
-        self.capabilities = self.identity.capabilities.intersection(record["capabilities"])
+        self.level = min(OWN_LEVEL, record["protocol_max"])
+        self.capabilities = session_capabilities(
+            self.identity.capabilities, record["capabilities"], self.level
+        )
         self.peer_kafka_id = read_kafka_id(record)
         self.partitions = self.identity.held & frozenset(record["partitions"])
         differs = record["config_hash"] != self.identity.config_hash

@@ -5,6 +5,7 @@ from types import MappingProxyType
 from typing import Final
 
 from schemas.errors import PeerRefusedError, UnexpectedMessageError
+from schemas.levels import LOWEST_LEVEL, OWN_LEVEL
 from schemas.registry import Record
 from transport.amst.reassembly import FlowReport
 from transport.frame import Frame, FrameType, encode_frame
@@ -15,11 +16,10 @@ from transport.hde.unit import compact_unit, read_unit_header
 from transport.messages import (
     KEYED_DELTAS,
     LONG_SCHEMAS,
-    PROTOCOL_MAX,
-    PROTOCOL_MIN,
     message_frame,
     read_positions,
     read_ranges,
+    session_capabilities,
 )
 from transport.session.control import ControlConnection
 from transport.session.events import (
@@ -82,8 +82,8 @@ class OutboundSession(ControlConnection):
         self._send(
             FrameType.HELLO,
             {
-                "protocol_min": PROTOCOL_MIN,
-                "protocol_max": PROTOCOL_MAX,
+                "protocol_min": LOWEST_LEVEL,
+                "protocol_max": OWN_LEVEL,
                 "cluster_id": identity.cluster_id,
                 "region": identity.region,
                 "target_region": target_region,
@@ -216,14 +216,16 @@ class OutboundSession(ControlConnection):
             raise PeerRefusedError(
                 "region_target", f"{record['region']!r} answers, not {self.target_region!r}"
             )
-        if not PROTOCOL_MIN <= record["protocol"] <= PROTOCOL_MAX:
+        if not LOWEST_LEVEL <= record["protocol"] <= OWN_LEVEL:
             raise UnexpectedMessageError(f"the peer chose protocol {record['protocol']}")
         if is_outdated(record["capabilities"]):
             text = outdated_text(record["node"], record["region"])
             self.say_goodbye(text)  # for its log: only a listener can send a refusal
             raise PeerRefusedError(OUTDATED, text)
-        self.protocol = record["protocol"]
-        self.capabilities = self.identity.capabilities.intersection(record["capabilities"])
+        self.level = record["protocol"]
+        self.capabilities = session_capabilities(
+            self.identity.capabilities, record["capabilities"], self.level
+        )
         self.peer_kafka_id = read_kafka_id(record)
         self.is_established = True
         self.token = record["session_token"]

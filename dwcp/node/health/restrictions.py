@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
 from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
-from streams.ownership.assignment import Member, Owner
+from streams.ownership.assignment import Member
 from streams.security.announcements import Announcement, Unreadable, files_of
 from streams.security.gate import Restrictions
 from streams.security.rule_checks import (
@@ -38,23 +38,6 @@ def binding_problems(
             stricter = _some(rule for _, rules in added for rule in rules)
             cause = f"the stricter restrictions of {_some(nodes)} ({stricter}) bind {_some(bound)}"
             yield _running_binder(cause) if is_running else _absent_binder(cause, nodes)
-
-
-def older_node_problems(
-    files: Mapping[Owner, Restrictions | None], binding: Restrictions
-) -> Iterator[Problem]:
-    """Name the nodes whose release obeys only its own file; None is a file that is not known."""
-    for (node, _), file in sorted(files.items(), key=lambda item: item[0]):
-        cause = f"{node} runs an older release, which obeys only its own file"
-        if file is None:
-            if binding != Restrictions():
-                yield _older(Severity.UNKNOWN, f"{cause}, and has not said what that restricts")
-        elif lacking := added_rules(file, binding):
-            yield _older(Severity.DEGRADED, f"{cause} and so does not enforce {_some(lacking)}")
-        elif unshared := added_rules(binding, file):
-            yield _older(Severity.DEGRADED, f"{cause}; only it enforces {_some(unshared)}")
-        elif binding != Restrictions():
-            yield _older(Severity.WARNING, f"{cause} and would not follow a stricter rule")
 
 
 def federation_problems(
@@ -110,11 +93,6 @@ def _retiring(nodes: Iterable[str]) -> str:
 
 def _differing(cause: str, remedy: str) -> Problem:
     return Problem(NODE, ProblemKind.RESTRICTIONS_DIFFER, Severity.WARNING, cause, remedy)
-
-
-def _older(severity: Severity, cause: str) -> Problem:
-    remedy = "upgrade it; until then, keep the restrictions in all nodes' files equal"
-    return Problem(NODE, ProblemKind.RESTRICTIONS_UNSHARED, severity, cause, remedy)
 
 
 def _some(items: Iterable[str | Rule]) -> str:

@@ -22,7 +22,7 @@ from streams.erasure.io.regions import Regions
 from streams.erasure.io.segments import SegmentCloser
 from streams.mirror.mirror import Mirror
 from streams.monitoring.problems import Problem
-from streams.ownership.assignment import ERASES, Assignment, Member
+from streams.ownership.assignment import Member
 from streams.security.encryption_keys import SEGMENT_HOURS
 from streams.state.gossip.exchange import Exchange
 from streams.web import keys, remains
@@ -30,7 +30,7 @@ from streams.web.api.node import STATUS
 from streams.web.api.operation import Answerer
 from streams.web.console.recorder import vector_of
 from streams.web.server.forwarding import KNOWN_S, Forwarder
-from streams.worker.app import follow_assignment, members
+from streams.worker.app import members
 
 
 class ErasureModule(Module):
@@ -82,7 +82,6 @@ class ErasureModule(Module):
         keep_s = (config.state.retention_hours + SEGMENT_HOURS) * 3_600
         self._eraser = eraser = Eraser(self.ledger, regions, stores, queries, keep_s)
         exchange.announcers.append(eraser.wake)
-        follow_assignment(server.app, self._assign)
         server.app.task(supervised(eraser.run))
         server.app.task(supervised(SegmentCloser(node.settings, regions, queries).run))
         keys.add_routes(server.web, state.encryption, node.log, eraser)
@@ -101,10 +100,6 @@ class ErasureModule(Module):
     def problems(self) -> Iterator[Problem]:
         """See `Module`."""
         return self._eraser.problems() if self._eraser else iter(())
-
-    def _assign(self, assignment: Assignment) -> None:
-        if assignment != Assignment(frozenset()):  # the group has formed
-            self._node.membership.declare_erasing(erases=ERASES in assignment.capabilities)
 
     def _others(self, regions: Regions) -> list[str]:
         return sorted(regions.counted() - {regions.own})

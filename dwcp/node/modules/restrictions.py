@@ -1,32 +1,16 @@
 """The module that announces a node's restrictions, and reports those of its region's nodes."""
 
-import asyncio
-import json
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
-from functools import partial
-from http import HTTPStatus
-from typing import Final
 
-from connectors.retries import Retries
 from connectors.supervisor import supervised
-from connectors.timing import Wakeup
-from dwcp.config.loading import validate
-from dwcp.config.region import RegionConfig
-from dwcp.node.health.restrictions import binding_problems, older_node_problems
+from dwcp.node.health.restrictions import binding_problems
 from dwcp.node.module import Module, Node, Server
-from schemas.errors import DwcpError
 from streams.monitoring.problems import Problem
-from streams.ownership.assignment import Member, Owner
-from streams.security.announcements import is_older, role_of
-from streams.security.gate import Restrictions
+from streams.ownership.assignment import Member
+from streams.security.announcements import role_of
 from streams.web import restrictions
-from streams.web.api.node import CONFIG
-from streams.web.server.forwarding import Forwarder
 from streams.worker.app import members
-
-ASK_S: Final = 15.0  # between questions to older nodes
-ANSWER_S: Final = 5.0
 
 
 class RestrictionsModule(Module):
@@ -41,8 +25,7 @@ class RestrictionsModule(Module):
         self._restrictions = node.restrictions
         self._is_reporting = is_reporting
         self._role = role_of(node.config.restrictions)
-        self._older_files: dict[Owner, Restrictions | None] = {}
-        self._rebalanced = Wakeup()
+        self._levels = node.levels
 
     async def load(self) -> None:
         """See `Module`."""
@@ -57,13 +40,10 @@ class RestrictionsModule(Module):
 
         async def on_assigned(*_: object, **__: object) -> None:
             self._restrictions.assign(members(server.app))
-            self._rebalanced.set()
 
         server.app.on_partitions_assigned.connect(on_assigned)
         server.app.task(supervised(self._restrictions.run))
-        restrictions.add_routes(server.web, self._region, self._restrictions)
-        if self._is_reporting:
-            server.app.task(supervised(partial(self._follow_older_nodes, server.forwarder)))
+        restrictions.add_routes(server.web, self._region, self._restrictions, self._levels)
 
     def announce(self, member: Member) -> Member:
         """See `Module`."""
@@ -79,28 +59,3 @@ class RestrictionsModule(Module):
         region = self._restrictions
         if self._is_reporting:
             yield from binding_problems(region.announcements, region.members)
-            yield from older_node_problems(self._older_files, region.residency.restrictions)
-
-    async def _follow_older_nodes(self, forwarder: Forwarder) -> None:
-        async def ask() -> None:
-            older = [
-                Owner(one.node, one.url) for one in self._restrictions.members if is_older(one)
-            ]
-            files = await asyncio.gather(*(_file_of(forwarder, owner) for owner in older))
-            self._older_files = dict(zip(older, files, strict=True))
-
-        retries = Retries("residency.older_nodes_unasked", on=Exception)
-        await retries.repeat(ask, ASK_S, sleep=self._rebalanced.sleep)
-
-
-async def _file_of(forwarder: Forwarder, owner: Owner) -> Restrictions | None:
-    """Return the restrictions that a node runs with; None if it does not tell."""
-    try:
-        async with asyncio.timeout(ANSWER_S):
-            status, body = await forwarder.ask(owner.url + CONFIG.path)
-        config = (
-            validate(RegionConfig, json.loads(body)).config if status == HTTPStatus.OK else None
-        )
-    except (DwcpError, TimeoutError, ValueError):
-        return None
-    return config.restrictions if isinstance(config, RegionConfig) else None

@@ -121,7 +121,7 @@ class StateModule(Module):
         app.task(supervised(ownership.watch_silence))
         self._owners = forwarder.owners
         self._nodes = server.neighbours.nodes
-        follow_group(app, self.partitions, self._handover, node.fail)
+        follow_group(app, self._handover, node.fail)
         app.task(supervised(lambda: self._handover.run(rejoin)))
         max_delay_s = max_snapshot_delay_s(state.retention_hours * 3_600)
         snapshots = SnapshotTimes(state.snapshot_interval_s, max_delay_s)

@@ -51,7 +51,7 @@ class TablesModule(Module):
         app = server.app
 
         async def on_assigned(*_: object, **__: object) -> None:
-            self.tables.assign(app.transport.assignor.assignment, members(app))
+            self.tables.assign(members(app))
 
         app.on_partitions_assigned.connect(on_assigned)
         self.tables.context.agent.add_to(app)

@@ -68,8 +68,8 @@ class DirectoryStore:
     def announce(self, entry: RegionEntry) -> None:
         """Write our entry when this node's view changes. Nodes whose files differ do not fight.
 
-        They do agree about `merge_rules`, which an earlier release drops when it writes the entry,
-        and about restrictions, of which it writes only those in its own file, and about gaps.
+        They do agree about restrictions, gaps and `merge_rules`, so a sibling's entry that differs
+        in those is out of date.
         """
         entry = entry.model_copy(update={"gaps_until_ms": self._published_gaps})
         current = self.directory.entries.get(self._region, entry)
@@ -160,7 +160,7 @@ def _read_update(region: str, value: Any) -> Update:
 
 
 async def read_published(region: str, remote_log: Log) -> Update | None:
-    """Read a region's entry from its own Kafka; None if its release publishes none.
+    """Read a region's entry from its own Kafka; None if it has published none.
 
     Raises:
         LogError: That cluster is away.

@@ -81,11 +81,12 @@ class Membership:
         self.listeners: list[Callable[[], None]] = []
         self._evidence = Evidence()
         self._log_paths: Mapping[tuple[str, int], tuple[str, ...]] = {}
+        self._link_levels: dict[str, int] = {}  # of each peer's latest session
         self._hearsay: dict[str, Update] = {}  # of regions without an entry, from the untrusted
         self._residencies: dict[str, tuple[RegionEntry, Residency]] = {}
         # What our entry says of all our nodes. While one is None, the stored entry's value stays.
         self._merge_rules: int | None = None
-        self._erases: bool | None = None
+        self._level: int | None = None
         store.listeners.append(self._on_news)
 
     # Who the regions are
@@ -117,6 +118,15 @@ class Membership:
     def departures(self) -> Departures:
         """Return the regions that a command or the configuration keeps from linking with ours."""
         return departures(self.peers, self.standings)
+
+    def levels(self) -> dict[str, int]:
+        """Return the release levels of the regions that count, present or not."""
+        levels = {}
+        for name in self.others():
+            announced = self.directory.entries.get(name, RegionEntry()).level
+            # After a rollback, 0.8.0 leaves a higher level in an entry that it need not change.
+            levels[name] = min(announced, self._link_levels.get(name, announced))
+        return levels
 
     def unable_to_erase(self) -> frozenset[str]:
         """Return the regions, ours too, with a node that knows no requests to erase."""
@@ -206,8 +216,9 @@ class Membership:
         elif region in self.peers.known and region not in self.directory.entries:
             self._hearsay[region] = max(update, self._hearsay.get(region, update))
 
-    def note_answer(self, peer: str) -> None:
-        """Let a peer count before its first session carries anything."""
+    def note_answer(self, peer: str, level: int) -> None:
+        """Let a peer count before a session of some level carries anything."""
+        self._link_levels[peer] = level
         met = self._evidence.met
         if peer in self.peers.known and peer not in met:
             self._evidence = self._evidence._replace(met={*met, peer})
@@ -232,10 +243,11 @@ class Membership:
         self._merge_rules = merge_rules
         self._on_news()
 
-    def declare_erasing(self, *, erases: bool) -> None:
-        """Set `RegionEntry.erases`, likewise."""
-        self._erases = erases
-        self._on_news()
+    def declare_level(self, level: int) -> None:
+        """Set `RegionEntry.level`, likewise."""
+        if level != self._level:
+            self._level = level
+            self._on_news()
 
     def announce(self) -> None:
         """Publish our entry now, if it has changed."""
@@ -284,8 +296,9 @@ class Membership:
                 "is_replicated": self.is_replicated,
                 "clear_text": sorted(self.residency.clear_text),
                 "merge_rules": stored.merge_rules if rules is None else rules,
-                "notes_reviews": stored.notes_reviews or rules is not None,
-                "erases": stored.erases if self._erases is None else self._erases,
+                "notes_reviews": True,
+                "erases": True,
+                "level": self._level or stored.level,
                 **self.residency.to_json(),
             }
         )

@@ -110,9 +110,7 @@ class PeerLinks:
             (node.name, node.node_id): node for session in self.sessions for node in session.nodes
         }
         nodes = tuple(named[key] for key in sorted(named)[:NODES_MAX])
-        # After a rollback, nobody would ever tell us that the nodes named before are gone.
-        is_older = bool(self.sessions) and self.sessions == self.sessions_with("")
-        if (nodes or is_older) and nodes != self.nodes:
+        if nodes and nodes != self.nodes:
             self.nodes = nodes
             for address in self.finders.keys() - set(self.listed):
                 del self.finders[address]

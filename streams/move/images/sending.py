@@ -153,7 +153,7 @@ class SendingMove:
         move = self._move
         sum_ = self._sums[index].copy()
         offset = index * EXTENT_BYTES
-        skips = move.options.skip_holes and link.has_skips
+        skips = move.options.skip_holes
         find_hole = partial(self._image.hole_bytes, index, is_hashed=not skips)
         hole_bytes = await in_thread(find_hole)
         self._hole_bytes += hole_bytes

@@ -40,7 +40,6 @@ class MoveLink:
         transfer_s: Forecasts how long so many more bytes take, while the link is the limit.
         room_bytes: Tells how much the session should be given now.
         is_listed: Tells whether an address under `peers` may lead to the node.
-        has_skips: The session has the capability `move-skips`.
     """
 
     def __init__(self, node: str, submit: Callable[[bytes], None]) -> None:
@@ -48,7 +47,6 @@ class MoveLink:
         self.transfer_s: Callable[[float], float | None] = lambda _: None
         self.room_bytes: Callable[[], int] = lambda: MOVE_UNIT_BYTES_MAX
         self.is_listed: Callable[[], bool] = lambda: True
-        self.has_skips = True
         self.outbox = Outbox()
         self._refill: asyncio.TimerHandle | None = None
         self._submit = submit

@@ -5,7 +5,7 @@ from functools import partial
 
 from streams.links.io.queries import Queries
 from streams.mirror.mirror import Mirror
-from streams.ownership.assignment import LOG_FAILOVER, Assignment
+from streams.ownership.assignment import Assignment
 from streams.service_logs.io import transfer
 from streams.service_logs.io.catalog import LogCatalog
 from streams.service_logs.io.member import Member
@@ -51,7 +51,7 @@ class ServiceLogs:
 
     def assign(self, assignment: Assignment) -> None:
         """Follow a rebalance of the region's consumer group."""
-        self.member.is_supported = LOG_FAILOVER in assignment.capabilities
+        self.member.is_supported = bool(assignment.capabilities)
         self._upkeep.wakeup.set()
 
     async def run(self) -> None:

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from schemas.clocks import stamp_wall_ms
 from streams.federation.directory import Directory
 from streams.federation.gaps import Gaps
 from streams.monitoring.problems import Problem, ProblemKind, Severity
@@ -12,7 +11,7 @@ from streams.state.repair.rulebook import Rulebook
 
 
 def missed_on(
-    directory: Directory, path: Sequence[str], time_ms: int, forwarder_gaps: Gaps | None
+    directory: Directory, path: Sequence[str], time_ms: int, forwarder_gaps: Gaps
 ) -> set[str]:
     """Return the key-spaces that a forwarded gap may hide, beside those that its origin keeps.
 
@@ -20,8 +19,7 @@ def missed_on(
         directory: Ours.
         path: From the origin to us.
         time_ms: The record's append time.
-        forwarder_gaps: What we have noted of the last forwarder as an origin; None if its release
-            does not publish its own gaps.
+        forwarder_gaps: What we have noted of the last forwarder as an origin.
     """
     origin, forwarder, region = path[0], path[-2], path[-1]
     if (entry := directory.entries.get(origin)) is None:
@@ -29,25 +27,12 @@ def missed_on(
     withheld = directory.withheld_on(path)
     if entry.residency.kept_from(region) or entry.clear_text:  # the origin leaves gaps too
         withheld = {name for name in withheld if not directory.has_path(name, origin, region)}
-    elif not withheld and forwarder_gaps is None:  # an earlier rule kept them from a forwarder
-        withheld = set(entry.key_spaces)
-    if forwarder_gaps is None:
-        return withheld | _kept_by_earlier_rules(directory, path, time_ms)
     if (through := directory.entries.get(forwarder)) is None:
         return withheld
     # Its rules may have been stricter when it sent the record.
     loosened = forwarder_gaps.until_ms.keys() - through.residency.kept_from(region)
     withheld.update(name for name in loosened if time_ms <= forwarder_gaps.until_ms[name])
     return withheld | {name for name, end_ms in through.gaps_until_ms.items() if time_ms <= end_ms}
-
-
-def _kept_by_earlier_rules(directory: Directory, path: Sequence[str], time_ms: int) -> set[str]:
-    """Return all that a record may lack if it is older than the present rules on its path."""
-    updates = [directory.updates[region] for region in path[:-1] if region in directory.updates]
-    if all(stamp_wall_ms(update.stamp) < time_ms for update in updates):
-        return set()
-    named = {name for entry in directory.entries.values() for name in entry.key_spaces}
-    return named.difference(directory.entries[path[0]].residency.kept_from(path[-1]))
 
 
 def gap_problems(book: Rulebook, partition_count: int) -> Iterator[Problem]:

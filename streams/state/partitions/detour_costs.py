@@ -39,12 +39,10 @@ class Detours:
     """What the detours of a node's partitions share.
 
     Attributes:
-        is_agreed: All nodes of the region can reroute changes.
         rerouted_count: Since the node started.
     """
 
     def __init__(self) -> None:
-        self.is_agreed = False
         self.rerouted_count = 0
         self._delay_ms = 0
         self._rerouted_s: float | None = None

@@ -13,11 +13,10 @@ from streams.state.records.previews import PackedPreview
 from streams.state.repair.packing import pack
 from streams.state.repair.parcels import LABEL, OFFER, Order, encode_message, encode_unit
 from streams.state.repair.planning import refusal
-from streams.state.repair.progress import Blocked, Cause, Progress
+from streams.state.repair.progress import Blocked, Progress
 from streams.state.repair.rulebook import Terms
 from streams.state.repair.share import Share
 from streams.state.repair.transfer import StateTransfers
-from transport.messages import REFILLS
 
 PATIENCE: Final = 5  # heartbeats: what is on its way arrives meanwhile
 
@@ -28,21 +27,15 @@ class StateGiver:
     Args:
         transfers: Those of the node.
         peer: The taker's region.
-        capabilities: Of the session.
         submit: Queues a unit.
     """
 
     def __init__(
-        self,
-        transfers: StateTransfers,
-        peer: str,
-        capabilities: AbstractSet[str],
-        submit: Callable[[bytes], None],
+        self, transfers: StateTransfers, peer: str, submit: Callable[[bytes], None]
     ) -> None:
         self._all = transfers
         self._partitions = transfers.partitions
         self._peer = peer
-        self._capabilities = capabilities
         self._submit = submit
         self._orders: asyncio.Queue[Order] = asyncio.Queue()
         self._progress: dict[int, Progress] = {}
@@ -52,17 +45,12 @@ class StateGiver:
 
     def refusal(self, partition: int) -> Blocked | None:
         """Return why the peer gets no state of a partition now, if that is so."""
-        terms = self._terms(partition)
-        if REFILLS not in self._capabilities and set(terms.private) - {self._peer}:
-            return Blocked(Cause.OLDER_PEER, self._peer)
-        return refusal(self._all.rulebook(), self._peer, terms)
+        return refusal(self._all.rulebook(), self._peer, self._terms(partition))
 
     def offer(self, partition: int, origin: str, start: int) -> None:
         """Say that what stands before an offset of a region's log can be had as state only."""
         self._starts[partition, origin] = start
         if origin in self._terms(partition).private:
-            return
-        if (blocked := self.refusal(partition)) and blocked.cause is Cause.OLDER_PEER:
             return
         terms = self._sent_terms[partition, origin] = self._terms(partition)
         self._submit(encode_unit(partition, OFFER, encode_message(terms), origin, start))

@@ -40,7 +40,6 @@ class Progress:
 class Cause(enum.Enum):
     """Why a peer's state cannot replace an origin's expired records."""
 
-    OLDER_PEER = enum.auto()
     UNKNOWN_RULES = enum.auto()
     LACKING = enum.auto()
     OVERWRITTEN = enum.auto()
@@ -64,8 +63,6 @@ class Blocked(NamedTuple):
     def text(self) -> str:
         """What is wrong."""
         start = f"a state transfer is needed, but {self.peer}"
-        if self.cause is Cause.OLDER_PEER:
-            return f"{start} has a node whose release cannot apply residency rules to it"
         if self.cause is Cause.UNKNOWN_RULES:
             regions = ", ".join(self.regions)
             return f"{start} and this region do not both know the residency rules of {regions}"
@@ -78,8 +75,6 @@ class Blocked(NamedTuple):
     @property
     def remedy(self) -> str:
         """What an operator can do."""
-        if self.cause is Cause.OLDER_PEER:
-            return f"upgrade the nodes of {self.peer}"
         if self.cause is Cause.UNKNOWN_RULES:
             return f"link with {', '.join(self.regions)}, or set `gossip: {{enabled: true}}`"
         if self.cause is Cause.OVERWRITTEN:

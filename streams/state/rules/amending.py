@@ -1,7 +1,23 @@
 """The amendments of one partition, from the review of a change until they are applied. Pure.
 
-An amendment takes effect where it stands in the log, in the origin too, so state remains a function
-of the logs. Changes that stand before it are reviewed as if it had been applied already.
+Some changes would give a result that their writer does not expect. The origin applies them all the
+same, and appends an *amendment* that puts the result right. That takes effect where it stands in
+the log, in the origin too, so state remains a function of the logs. Until then it is in the
+*overlay*, through which reviews and readers see the entity.
+
+For example, `/name` holds "web", and a producer's patch at offset 7 adds 1 to it:
+
+==================  ===============================================================================
+call                what happens
+==================  ===============================================================================
+`review`            The add does not fit a string. It is applied, and an amendment that undoes it
+                    is queued. The overlay has that at once, so readers still get "web"
+`take_refusals`     The owner writes the dead letter
+`take`              The owner appends the amendment, say at offset 9. `reviewed_end` may pass 7
+`forget_applied`    Offset 9 is applied, and leaves the overlay
+==================  ===============================================================================
+
+A change at offset 8 is reviewed as if offset 9 had been applied already.
 
 The amendment that undoes a refused change can leave a trace:
 
@@ -14,7 +30,7 @@ entity is dropped.
 """
 
 import contextlib
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -25,12 +41,10 @@ from schemas.errors import ConflictError, EventError
 from schemas.event_times import is_timed
 from schemas.ids import Version
 from schemas.lifetimes import TTL
-from streams.state.crdt.coverage import Vector
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.fields import LIFETIME
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.rules2 import in_order
-from streams.state.crdt.rules2_types import Sum
 from streams.state.rules.corrections import UNUSED_PATH, Corrections
 from streams.state.rules.excerpts import Cipher, Excerpts
 from streams.state.rules.newer_writes import marked
@@ -42,7 +56,7 @@ from streams.state.rules.reinstating import Reinstatement
 from streams.state.rules.review import DocumentReview
 from streams.state.rules.scopes import WHOLE, Scope, View
 from streams.state.rules.screening import is_self_sufficient
-from streams.state.rules.steps import UNWRITTEN, Draft, clearing_leftovers, orphan_resets, reset
+from streams.state.rules.steps import UNWRITTEN, Draft, clearing_leftovers, orphan_resets
 from streams.state.rules.unapplied import Amendment
 from streams.state.rules.unseen import Unseen
 
@@ -98,9 +112,21 @@ class Amending:
     def review(
         self, entity: Entity, change: StateChange, version: Version, apply: Callable[[], int | None]
     ) -> int | None:
-        """See `Reviewer`."""
+        """Apply a change by calling `apply` once, and queue the amendment that it needs.
+
+        1. Find the entity as the change's writer could have known it.
+        2. Most changes are right by themselves. Apply such a one, and return.
+        3. Otherwise work out what the change means for that entity, or why it does not fit.
+        4. Apply it.
+        5. Queue what takes the entity from there to the meant result, or back.
+
+        Returns:
+            The result of `apply`.
+        """
         if change["change_id"] == CORRECTION_ID:
             return self.corrections.apply_correction(entity, change, version, apply)
+
+        # 1. With our pending amendments, and without what has arrived since it was appended.
         before = entity
         offset = version.offset if self.original_offset is None else self.original_offset
         earlier = self.unseen.earlier(entity.entity_id, offset)
@@ -111,6 +137,8 @@ class Amending:
         is_put = change["operation"] == "put"
         if is_put and before.document is None and TTL not in change:
             self._end_unseen_lifetimes(before, version)
+
+        # 2. A put over an expired entity and an overtaken copy are never right by themselves.
         has_expired = (
             is_put
             and LIFETIME in before.fields
@@ -121,22 +149,28 @@ class Amending:
         is_sufficient = not is_doubtful and is_self_sufficient(before, change, version)
         if is_sufficient or _is_hidden_event(before, change, version):
             return apply()
+
+        # 3. The review has to look at the entity before the change has touched it.
         order = order or self._place(before, change, version, offset)
         review: DocumentReview | PatchReview
         if change["operation"] == "patch":
             review = self._begin_patch(before, view, change, version, order)
         else:
             review = DocumentReview(before, change, version, order, has_expired=has_expired)
+
+        # 4. Also a refused one, because other regions apply every record of our log.
         if review.refusal is None:
             added = apply()
         else:
             added = self.corrections.apply_refused(entity, version, apply)
+
+        # 5. An undo says what we had seen, so that it spares other regions' later writes.
         draft = _amendment(review, change, view)
         if review.refusal is not None:
             seen = earlier.seen if earlier else partial(self.overlay.seen, entity, self._region)
             self._refuse(Refusal(change, version, review.refusal), draft, seen(review.scope))
         elif draft:
-            self._queue_all(entity.entity_id, [draft])
+            self.queue(entity.entity_id, draft)
         if earlier:
             self.note_merged([entity])
         return added
@@ -149,34 +183,12 @@ class Amending:
         """Amend what other regions' writes have left behind of our earlier amendments."""
         for entity in dict.fromkeys(entities):
             if entity.fields.may_have_garbage and len(entity.fields) <= SEARCHED_FIELDS_MAX:
-                self._reset_orphans(entity)
+                self.reset_orphans(entity)
 
-    def sweep(
-        self, bucket: int, regions: Collection[str], neighbours: Collection[Vector] = ()
-    ) -> None:
-        """Amend what collection cannot drop by itself, because it counts in the fingerprint.
-
-        Args:
-            bucket: Its number.
-            regions: See `PartitionState.horizon`.
-            neighbours: What each region that we link with has applied of the logs that it gets.
-        """
-        horizon = self._state.horizon(regions)
-        self.overlay.forget_waiting(regions, horizon)
-        for entity in self._state.buckets[bucket]:
-            if entity.is_compressed and not self._is_sweep_due(entity, horizon):
-                continue
-            if entity.fields.may_have_garbage:
-                self._reset_orphans(entity)
-            if entity.entity_id in self.overlay:
-                self._sweep_previewed(entity, regions, horizon)
-            if entity.fields and entity.entity_id not in self.overlay:
-                if LIFETIME in entity.fields:
-                    self._delete_expired(entity, horizon)
-                if entity.document is None and entity.is_deleted_before(horizon):
-                    self._queue_all(entity.entity_id, clearing_leftovers(entity))
-                if entity.fields.may_have_garbage:
-                    self._end_runs(entity, neighbours, horizon)
+    def reset_orphans(self, entity: Entity) -> None:
+        """Do that for one entity, whatever its size."""
+        if steps := orphan_resets(self.view(entity), self._region):
+            self.queue(entity.entity_id, Draft(0, steps))
 
     def reinstate(self, entity: Entity, origin: str, amendment: Amendment, undo: Undo) -> None:
         """Save our values from another region's refused change, before that is applied."""
@@ -187,9 +199,9 @@ class Amending:
         if draft := reinstatement.amendment(view, amendment.draft.steps, excerpts):
             self._queue_all(entity.entity_id, [draft])
 
-    def queue(self, entity_id: str, draft: Draft) -> None:
-        """Take an amendment that undoes nothing."""
-        self._queue_all(entity_id, [draft])
+    def queue(self, entity_id: str, *drafts: Draft) -> None:
+        """Take amendments that undo nothing."""
+        self._queue_all(entity_id, drafts)
 
     def take(self) -> list[Amendment]:
         """Return what is to be written. Set each one's offset afterwards, to -1 if it is lost."""
@@ -256,7 +268,7 @@ class Amending:
             undo = Undo(version.change_index, seen.vector, entity_type, seen.previewed)
             self._queue_all(entity_id, [draft], undo)
 
-    def _queue_all(self, entity_id: str, drafts: list[Draft], undo: Undo | None = None) -> None:
+    def _queue_all(self, entity_id: str, drafts: Iterable[Draft], undo: Undo | None = None) -> None:
         # The record under review, or for a sweep the last one.
         change_offset = max(0, self._state.vector.get(self._region, 0) - 1)
         for draft in drafts:
@@ -264,35 +276,6 @@ class Amending:
                 self._unwritten.append(Amendment(entity_id, part, UNWRITTEN, change_offset, undo))
                 self.overlay.add(self._region, self._unwritten[-1])
                 self.unwritten_bytes += size_bytes
-
-    def _reset_orphans(self, entity: Entity) -> None:
-        if steps := orphan_resets(self.view(entity), self._region):
-            self._queue_all(entity.entity_id, [Draft(0, steps)])
-
-    def _sweep_previewed(self, entity: Entity, regions: Collection[str], horizon: int) -> None:
-        """An evicted region's amendments never arrive, so its previews go with their entity."""
-        if not self.overlay.steps_of(entity.entity_id).keys().isdisjoint(regions):
-            return
-        shown = self.view(entity)
-        if shown.exists:
-            self._delete_expired(shown, horizon)
-        elif shown.newest is not None and shown.newest.stamp < horizon:
-            if entity.exists:  # only the previews hide it
-                delete = Draft(shown.newest.stamp + 1, [step("delete", "")])
-                self._queue_all(entity.entity_id, [delete])
-            else:
-                self.overlay.forget_entity(entity.entity_id)
-
-    def _is_sweep_due(self, compressed: Entity, horizon: int) -> bool:
-        """Its garbage can wait until it is restored or deleted."""
-        is_old = compressed.deadline_ms < stamp_wall_ms(horizon)
-        return is_old or compressed.entity_id in self.overlay
-
-    def _delete_expired(self, entity: Entity, horizon: int) -> None:
-        drafts = _deleting_expired(entity, horizon)
-        # After an outage of weeks, the horizon passes an entity before its writer can renew it.
-        if drafts and self._state.expiry.has_expired(entity, self._state.heard_ms[self._region]):
-            self._queue_all(entity.entity_id, drafts)
 
     def _end_unseen_lifetimes(self, entity: Entity, version: Version) -> None:
         """Before a put of a deleted entity: the delete could reset only what had arrived."""
@@ -321,24 +304,6 @@ class Amending:
             return change["change_id"].endswith(LATE)
         return stamp_wall_ms(version.stamp) < stamp_wall_ms(newest.stamp) <= self.converted_ms
 
-    def _end_runs(self, entity: Entity, neighbours: Collection[Vector], horizon: int) -> None:
-        """End our runs that other regions have reset wholly, once our neighbours have the resets.
-
-        One that got the end first would lose the counter before the write that has replaced it.
-        Beyond the horizon nothing waits, because a neighbour may have lost its route to that log.
-        """
-        is_old = entity.newest is not None and entity.newest.stamp < horizon
-        own = ("", self._region)
-        steps = []
-        for key, field in entity.fields.items():
-            if not isinstance(field, Sum) or own not in field.slots or own in field.live():
-                continue
-            is_awaited = any(field.has_resets_beyond(vector, self._region) for vector in neighbours)
-            if is_old or not is_awaited:
-                steps.append(reset(key, field, self._region, field.slots[own][1:3]))
-        if steps:
-            self._queue_all(entity.entity_id, [Draft(0, steps)])
-
 
 def _amendment(
     review: DocumentReview | PatchReview, change: StateChange, view: View
@@ -362,11 +327,3 @@ def _is_hidden_event(entity: Entity, change: StateChange, version: Version) -> b
     if entity.version is None or not only_overwrites(change):
         return False
     return version < entity.version or version.stamp <= entity.hidden_until
-
-
-def _deleting_expired(entity: Entity, horizon: int) -> list[Draft]:
-    """Return a delete as of the deadline, once no renewal from before it can arrive any more."""
-    is_deleted = entity.hidden_until >= 0 and not entity.exists
-    if is_deleted or entity.deadline_ms >= stamp_wall_ms(horizon):
-        return []
-    return [Draft(pack_stamp(int(entity.deadline_ms)), [step("delete", "")])]

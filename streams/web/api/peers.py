@@ -132,7 +132,7 @@ LEAVE: Final = Operation(
 RETIRE: Final = Operation(
     "POST",
     "/federation/retire",
-    "End the restrictions of this region's nodes that are gone",
+    "Stop counting the restrictions and releases of this region's nodes that are gone",
     description="A node that runs is refused. One that starts again binds the region again.",
     body=NamedNodes,
     example={"nodes": ["eu-west-2"]},

@@ -24,8 +24,9 @@ from connectors.json_lines import WITH_END_MARKER, read_lines
 from connectors.tracing import HEADER, traceparent
 from connectors.urls import exact_url, path_headers
 from schemas.errors import NodeError, NotYetError, OutcomeUnknownError, PartitionNotHeldError
+from schemas.levels import Feature
 from schemas.safe_text import without_paths
-from streams.ownership.assignment import MIRROR, STATE, Owner
+from streams.ownership.assignment import MIRROR, STATE, Member, Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
 from streams.web.api.operation import (
     Answerer,
@@ -78,6 +79,7 @@ class Neighbours:
         gate: Decides what the others may be told.
         nodes: The region's nodes by role, also those without a partition.
         url: Where they reach us; empty if that is not known.
+        members: Of our consumer group.
     """
 
     node: str = ""
@@ -91,6 +93,7 @@ class Neighbours:
     gate: AnswerGate = field(default_factory=ClosedGate)
     nodes: Callable[[], Mapping[str, Sequence[Owner]]] = dict
     url: str = ""
+    members: Callable[[], Sequence[Member]] = tuple
 
     def is_other(self, owner: Owner) -> bool:
         """Tell whether a node can be asked and is not this one, whose name it may have."""
@@ -128,6 +131,11 @@ class Forwarder:
     def is_behind_group(self) -> bool:
         """Whether a sibling has told us of other owners than our own last assignment has."""
         return self.owners() != self._neighbours.owners()
+
+    def lacks(self, url: str, feature: Feature) -> bool:
+        """Tell whether the sibling at a URL is below a feature's level."""
+        members = self._neighbours.members()
+        return any(member.url == url and member.level < feature.level for member in members)
 
     async def at_owner(self, attempt: Callable[[], Awaitable[_T]], *, is_forwarded: bool) -> _T:
         """Make an attempt that needs a partition's owner, and repeat it while that moves.

@@ -15,6 +15,7 @@ from schemas.errors import (
     InvalidChangeError,
     LogError,
     PreconditionFailedError,
+    UpgradeAwaitedError,
 )
 from streams.web.api.operation import (
     AnyOperation,
@@ -25,6 +26,7 @@ CLIENT_CLOSED: Final = 499  # as nginx logs it; nobody receives it
 _CLIENT_ERRORS: Final = {
     InvalidChangeError: HTTPStatus.BAD_REQUEST,
     ConflictError: HTTPStatus.CONFLICT,
+    UpgradeAwaitedError: HTTPStatus.CONFLICT,
     PreconditionFailedError: HTTPStatus.PRECONDITION_FAILED,
     IdempotencyKeyReusedError: HTTPStatus.UNPROCESSABLE_ENTITY,
 }

@@ -4,9 +4,9 @@ import asyncio
 import json
 from collections import defaultdict
 from collections.abc import Collection
-from http import HTTPStatus
 
 from schemas.errors import NodeError
+from schemas.levels import DETOUR_WAIT
 from streams.web.api.state_regions import SETTLE_DETOURS
 from streams.web.server.forwarding import Forwarder
 
@@ -21,10 +21,10 @@ async def ask_owners(forwarder: Forwarder, partitions: Collection[int]) -> list[
 
 
 async def _ask(forwarder: Forwarder, url: str, owned: list[int]) -> list[int]:
+    if forwarder.lacks(url, DETOUR_WAIT):  # it cannot tell, so nobody waits for it
+        return owned
     try:
-        status, body = await forwarder.ask(url + SETTLE_DETOURS.path)
-        if status == HTTPStatus.NOT_FOUND:  # release 0.8.0 cannot tell, so nobody waits for it
-            return owned
+        _, body = await forwarder.ask(url + SETTLE_DETOURS.path)
         return [*map(int, json.loads(body)["settled"])]
     except (NodeError, ValueError, LookupError, TypeError):  # also the body of a refusal
         return []

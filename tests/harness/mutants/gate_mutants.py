@@ -16,7 +16,7 @@ _EXCHANGE: Final = "streams.state.gossip.exchange:Exchange.__init__"
 UNGATED: Final = {
     Mutant(
         "gate: the own log",
-        "streams.state.gossip.sending.sender:StateSender._read_own",
+        "streams.state.gossip.sending.own_log:OwnLogReader.read",
         "ranges, self._port.peer\n",
         "ranges, self._port.peer\n) if False else (ranges, 0\n",
     ): ("simulation/test_gossip.py", "test_the_origin_s_residency_holds_on_hops_that_have_no_rule"),

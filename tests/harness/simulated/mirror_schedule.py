@@ -29,7 +29,6 @@ from schemas.errors import DwcpError, LogUnavailableError, SchemaRegistryError
 from streams import topics
 from streams.mirror.mirror import Mirror
 from streams.mirror.registry.client import Registry
-from streams.ownership.assignment import CAPABILITIES, MIRROR_SHARES
 from tests.harness.simulated.mirror_clusters import SLOTS
 from tests.harness.simulated.mirror_regions import Regions
 from tests.harness.simulated.mirror_world import node_of
@@ -217,8 +216,6 @@ class Trial(Regions):
         members = self.dice.sample(self.targets, TARGETS - (self.dice.random() < 0.8))
         self.keep_in_group(*members)
         if self.schedule.upgrades:
-            announced = self.dice.choice((CAPABILITIES, CAPABILITIES - {MIRROR_SHARES}))
-            self.world.enter_context(patch("dwcp.node.region_node.CAPABILITIES", announced))
             slots = {node_of(member).name: [] for member in members}
             for slot in range(SLOTS):
                 slots[self.dice.choice([*slots])].append(slot)

@@ -21,8 +21,10 @@ from connectors.log import NewRecord
 from connectors.memory import MemoryLog
 from dwcp.node.link_identity import LinkIdentity
 from dwcp.node.region_node import RegionNode
+from schemas.levels import LOWEST_LEVEL, OWN_LEVEL
 from schemas.partitioning import partition_of
 from streams import topics
+from streams.security.audit import write_act
 from streams.state.gossip.status import origins_json
 from streams.state.records.replication import read_origin
 from tests.harness import virtual_time
@@ -40,11 +42,17 @@ class StateNode(Node):
 
     Attributes:
         lacking: Capabilities that it announces neither on links nor in its group.
+        level: What it announces in its group and in the audit log.
     """
 
     def __init__(self, region, *arguments):
         super().__init__(region, *arguments)
         self.lacking = set()
+        self.level = OWN_LEVEL
+
+    @property
+    def levels(self):
+        return self.module("links")._node.levels
 
     @property
     def senders(self):
@@ -190,7 +198,7 @@ def quick_starts():
 
 @contextlib.contextmanager
 def _earlier_releases():
-    """Put `StateNode.lacking` into effect."""
+    """Put `StateNode.lacking` and `level` into effect."""
 
     def reduced_identity(module, identify=LinkIdentity.current):
         identity = identify(module)
@@ -199,10 +207,17 @@ def _earlier_releases():
         return replace(identity, capabilities=identity.capabilities - node.lacking)
 
     def reduced_member(node, describe=RegionNode._member):
-        member = describe(node)
+        with patch("dwcp.node.region_node.OWN_LEVEL", OWNER.get().level):
+            member = describe(node)
         return member._replace(capabilities=member.capabilities - OWNER.get().lacking)
 
+    async def write_start(log, region, time_s, act, content):
+        if OWNER.get().level == LOWEST_LEVEL:
+            act.pop("level", None)
+        return await write_act(log, region, time_s, act, content)
+
     with (
+        patch("dwcp.node.preparation.write_act", write_start),
         patch.object(LinkIdentity, "current", reduced_identity),
         patch.object(RegionNode, "_member", reduced_member),
     ):

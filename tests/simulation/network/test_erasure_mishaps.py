@@ -17,7 +17,6 @@ from streams.erasure.io import eraser
 from streams.erasure.io.consensus_keys import sweep_group
 from streams.erasure.io.encryption_keys import KeySweeper
 from streams.erasure.io.partitions import PartitionSweeper
-from streams.ownership.assignment import ERASES, REROUTES
 from streams.security.audit import read_acts
 from streams.state.crdt.entity_records import entity_record
 from streams.state.partitions.appending.detour import Detour
@@ -409,7 +408,7 @@ async def test_so_is_one_that_waits_for_the_end_of_an_upgrade():
 
         def announce_as_older(node):
             found = member(node)
-            return found._replace(capabilities=found.capabilities - {ERASES, REROUTES})
+            return found._replace(capabilities=found.capabilities - {"erases"})
 
         count = len(a.cluster.offsets(topics.STATE))
         change = json.dumps({"entity": ANN, "document": OLD}).encode()

@@ -14,7 +14,6 @@ from schemas.field_writes import add_to_field
 from streams import topics
 from streams.erasure.io import eraser
 from streams.erasure.io.ledger import PREFIX
-from streams.ownership.assignment import ERASES
 from streams.state.crdt.entity_records import entity_record
 from tests.harness.erasures import carried_out, erase, finished, request_erasure
 from tests.harness.events import event, put
@@ -263,7 +262,9 @@ async def test_a_region_with_an_older_node_is_named_and_gets_the_deletes():
         def announce_as_older(node):
             found = member.__func__(node)
             is_older = node._config.region == "b"
-            return found._replace(capabilities=found.capabilities - {ERASES}) if is_older else found
+            return (
+                found._replace(capabilities=found.capabilities - {"erases"}) if is_older else found
+            )
 
         with patch.object(type(b.node.product), "_member", announce_as_older):
             await b.restart()

@@ -800,7 +800,7 @@ async def test_a_log_that_retention_cut_is_named(
 
 @pytest.mark.parametrize(
     ("lacking", "name", "reason"),
-    [(set(), "keyed", "not been a limit"), ({KEYED_DELTAS}, "window", "too old for keyed")],
+    [(set(), "keyed", "not been a limit"), ({KEYED_DELTAS}, "window", "runs keyed in Python")],
 )
 async def test_status_and_console_name_the_encoding(ams, iad, lacking, name, reason):
     ams.identity = replace(ams.identity, capabilities=supported_capabilities())

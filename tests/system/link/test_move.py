@@ -7,7 +7,6 @@ import shutil
 import stat
 import threading
 from collections.abc import AsyncIterator, Iterator
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -23,7 +22,6 @@ from streams.move.status import MoveOptions, MoveOrder
 from tests.harness.links import WAIT_S
 from tests.harness.movers import NAME, Movers
 from tests.harness.waiting import until
-from transport.messages import MOVE_SKIPS
 
 
 @pytest.fixture
@@ -268,7 +266,7 @@ async def test_a_move_that_skips_holes_is_still_checked(ends, monkeypatch):
     assert ends.arrived() == []
 
 
-async def test_a_move_that_skips_holes_outlives_its_link_also_to_an_older_node(ends, gate):
+async def test_a_move_that_skips_holes_outlives_its_link(ends, gate):
     parts = {EXTENT_BYTES: b"first", 2 * EXTENT_BYTES: b"second", 30 * EXTENT_BYTES: b"third"}
     write_sparse(ends.here / NAME, 50 * EXTENT_BYTES, parts)
     move = ends.source.start(MoveOrder(NAME, "iad"), MoveOptions(skip_holes=True))
@@ -276,8 +274,6 @@ async def test_a_move_that_skips_holes_outlives_its_link_also_to_an_older_node(e
         await until(gate.reached.is_set, WAIT_S, "two extents")
     await until(lambda: move.state == status.WAITING, WAIT_S, "the cut")
     gate.opened.set()
-    known = ends.iad.identity.capabilities - {MOVE_SKIPS}
-    ends.iad.identity = replace(ends.iad.identity, capabilities=known)
     async with ends.linked():
         await ends.ended(move)
 

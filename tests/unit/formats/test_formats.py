@@ -9,34 +9,22 @@ from fastavro.schema import parse_schema
 
 from connectors.log import LogRecord
 from schemas import registry
-from schemas.errors import PeerRefusedError
-from schemas.registry import decode_bare, encode_bare, fingerprint_of, wire_schema
+from schemas.levels import OWN_LEVEL, Feature, Readers
+from schemas.registry import wire_schema
 from streams.mirror.model.problems import Problem
 from streams.mirror.positions.offset_map import OffsetMap
 from streams.mirror.positions.records import Position, map_record, position_record, read_positions
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.stored import RULES, RuleLoader, stored_rule
-from streams.ownership import assignment
 from streams.state.snapshots.format import SnapshotReader
 from tests.harness.events import header_before_switch
 from tests.harness.sessions import AMS, IAD, frames, inbound, outbound, tell
-from transport.frame import Frame, FrameType, encode_frame
-from transport.messages import PROTOCOL_MAX, REQUIRED, message_frame, read_message
+from transport.frame import FrameType, encode_frame
+from transport.messages import REQUIRED, message_frame, read_message
 
 GOLDEN = json.loads(Path(__file__).with_name("eba383a.json").read_text())
-HELLO_635789F = "02021466656465726174696f6e06616d73066961640a616d732d31026800000404000200"
 ORDERS = ("orders", 5)
-
-
-@pytest.mark.parametrize("name", GOLDEN["messages"])
-def test_without_capabilities_a_message_has_the_released_format(name):
-    golden = GOLDEN["messages"][name]
-    fingerprint = fingerprint_of(wire_schema(name, frozenset())).hex()
-
-    assert fingerprint == golden["fingerprint"], "see schemas/capabilities.py for new fields"
-    data = bytes.fromhex(golden["bytes"])
-    assert encode_bare(name, decode_bare(name, data)) == data
 
 
 @pytest.mark.parametrize("name", GOLDEN["event_headers"])
@@ -44,7 +32,7 @@ def test_stored_events_can_be_read_after_a_rollback(name):
     assert header_before_switch(name).hex() == GOLDEN["event_headers"][name]
 
 
-@pytest.mark.parametrize(("offered", "chosen"), [(2, 2), (99, PROTOCOL_MAX)])
+@pytest.mark.parametrize(("offered", "chosen"), [(2, 2), (99, OWN_LEVEL)])
 def test_the_listener_chooses_the_highest_common_version(offered, chosen):
     dialler, listener = outbound(), inbound()
     hello = read_message(*frames(dialler.control_to_send())) | {"protocol_max": offered}
@@ -52,14 +40,8 @@ def test_the_listener_chooses_the_highest_common_version(offered, chosen):
     listener.welcome({})
     tell(listener, dialler)
 
-    assert dialler.protocol == listener.protocol == chosen
-    assert dialler.capabilities == listener.capabilities == AMS.capabilities
-
-
-def test_a_welcome_of_protocol_1_has_the_released_bytes():
-    frame = Frame(FrameType.WELCOME, bytes.fromhex(GOLDEN["messages"]["Welcome"]["bytes"]))
-
-    assert message_frame(FrameType.WELCOME, read_message(frame), AMS.capabilities) == frame
+    assert dialler.level == listener.level == chosen
+    assert dialler.capabilities == listener.capabilities >= AMS.capabilities
 
 
 @pytest.fixture
@@ -102,11 +84,19 @@ def test_a_field_travels_only_if_both_ends_announce_it(of_dialler, of_listener, 
     assert message.record == received | {"old": 3}
 
 
-def test_a_peer_of_the_first_release_is_refused_by_name():
-    hello = encode_frame(Frame(FrameType.HELLO, bytes.fromhex(HELLO_635789F)))
+@pytest.mark.usefixtures("grown_request")
+@pytest.mark.parametrize(("level", "received"), [(OWN_LEVEL - 1, None), (OWN_LEVEL, {"n": 1})])
+def test_a_feature_s_field_travels_only_at_its_level(monkeypatch, level, received):
+    monkeypatch.setattr("transport.messages.FEATURES", [Feature("a", OWN_LEVEL, Readers.NODE)])
+    monkeypatch.setattr("transport.session.outbound.OWN_LEVEL", level)
+    dialler, listener = outbound(), inbound()
+    tell(dialler, listener)
+    listener.welcome({})
+    listener.send_long(FrameType.MIRROR, {"a": {"n": 1}, "b": [], "old": 3})
 
-    with pytest.raises(PeerRefusedError, match="node ams-1 of ams runs a release before"):
-        inbound().receive_control(hello, 0, 0)
+    _, message = tell(listener, dialler)
+
+    assert message.record["a"] == received
 
 
 def load_rules(settings):
@@ -174,20 +164,3 @@ def test_an_unknown_snapshot_key_is_skipped(key):
     reader.feed(b"bucket/3/4", b"?")
 
     assert reader.standing == {3: {4}}
-
-
-def test_a_released_member_or_leader_keeps_the_group_from_using_shares():
-    old = assignment.Member.decode(GOLDEN["member"].encode(), "")
-    new = assignment.Member("west-2", "", frozenset(), assignment.CAPABILITIES)
-
-    assert assignment.assign({"a": old, "b": new}, 4)["b"][:3] == (
-        {2, 3},
-        None,
-        {assignment.MERGE_RULES_2},
-    )
-    assert assignment.decode_assignment(GOLDEN["owners"].encode(), [0])[:4] == (
-        {0},
-        None,
-        set(),
-        (),
-    )

@@ -18,7 +18,7 @@ from streams.state.crdt.coverage import Coverage
 from streams.state.crdt.partition import PartitionState
 from streams.state.snapshots.format import SnapshotReader
 from tests.harness.events import header_before_switch
-from tests.harness.releases import EIGHTH, FIFTH, FOURTH, NINTH, SEVENTH, SIXTH, THIRD
+from tests.harness.releases import EIGHTH, FIFTH, FOURTH, NINTH, PREVIOUS, SEVENTH, SIXTH, THIRD
 from tests.harness.upgrade.recorded import RECORDINGS
 from transport.messages import supported_capabilities
 
@@ -28,6 +28,7 @@ def golden(request):
     return json.loads(Path(__file__).with_name(f"{request.param}.json").read_text())
 
 
+@pytest.mark.parametrize("golden", [PREVIOUS], indirect=True)
 def test_with_its_capabilities_a_message_has_its_format(golden):
     capabilities = frozenset(golden["capabilities"])
 
@@ -71,6 +72,7 @@ def test_the_schema_ids_are_read_from_its_stored_warning():
     assert warned_ids([Problem(*warning)]) == {7, 12}
 
 
+@pytest.mark.parametrize("golden", [PREVIOUS], indirect=True)
 def test_its_members_and_leaders_share_the_work_with_ours(golden):
     old = assignment.Member.decode(golden["member"].encode(), "")
     new = assignment.Member("west-2", "", frozenset(), assignment.CAPABILITIES)

@@ -19,7 +19,6 @@ from streams.state.repair.taker import StateTaker
 from transport.frame import FrameType
 from transport.hde.kept import PeerNode
 from transport.hde.keyed import KeyedDecoder
-from transport.messages import REFILLS
 from transport.session.control import BUCKET_FLOW, STATE_FLOW
 from transport.session.events import Event, HeartbeatReceived
 
@@ -52,7 +51,7 @@ class StateReceiver(Channel):
     async def admit(self, log_id: str) -> None:
         """Refuse a peer whose log is not the one that our offsets refer to."""
         await self._exchange.histories.note_origin(self._port.peer, log_id)
-        self._membership.note_answer(self._port.peer)
+        self._membership.note_answer(self._port.peer, self._port.session.level)
 
     async def open(self) -> Mapping[int, int]:
         """Return the offsets from which we want the peer's log."""
@@ -75,9 +74,7 @@ class StateReceiver(Channel):
         writing = asyncio.ensure_future(self._writer.run())
         self._forks.tell()
         self._introduce()
-        jobs: list[Awaitable[object]] = [self._taker.run(), self._forks.run()]
-        if REFILLS in self._port.session.capabilities:
-            jobs.append(self._refiller.run())
+        jobs: list[Awaitable[object]] = [self._taker.run(), self._forks.run(), self._refiller.run()]
         jobs += [self._subscriber.keep_subscribed(), self._subscriber.confirm_entries()]
         helpers = [asyncio.ensure_future(job) for job in jobs]
         try:
@@ -113,7 +110,7 @@ class StateReceiver(Channel):
 
     def digest(self) -> Record:
         """See `Channel`."""
-        return self._exchange.digest(self._port.session.capabilities)
+        return self._exchange.digest()
 
     def close(self) -> None:
         """See `Channel`."""

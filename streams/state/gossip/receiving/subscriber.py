@@ -18,7 +18,6 @@ from streams.state.gossip.router import Advertisement
 from streams.state.gossip.routes import Kind, Offer, OriginPartition
 from streams.state.gossip.subscription import has_withheld
 from transport.frame import FrameType
-from transport.messages import REFILLS
 
 
 class Subscriber:
@@ -95,8 +94,7 @@ class Subscriber:
             return
         advertised = self._advertised.get(OriginPartition(origin, part.partition), Advertisement())
         path = (*(advertised.path or (origin, peer)), exchange.region)
-        publishes = REFILLS in self._port.session.capabilities
-        forwarder_gaps = store.gaps.get(peer, Gaps()) if publishes else None
+        forwarder_gaps = store.gaps.get(peer, Gaps())
         if names := missed_on(exchange.membership.directory, path, min(times_ms), forwarder_gaps):
             gaps = Gaps.missing(names, max(times_ms)).join(Gaps(key_spaces=tuple(names)))
             await store.save_with({origin: gaps})

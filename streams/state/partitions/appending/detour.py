@@ -83,7 +83,6 @@ class Detour:
         self._awaited = (0, 0.0)  # an earlier end of the backlog, and since when it was known
         self._latest_ms = 0
         self._note = DetourNote()
-        self._has_begun = False
         self._unsurveyed_end = 0  # earlier owners may have rerouted before it, and left no note
         self._lettered: set[tuple[bytes, int]] = set()
         self._has_read_letters = False
@@ -115,23 +114,21 @@ class Detour:
             note = DetourNote.decode(text)
             if note.topic_id != self._snapshots.topic_ids[STATE]:
                 note = DetourNote()
-            self._note, self._has_begun, self._latest_ms = note, True, note.latest_ms
+            self._note, self._latest_ms = note, note.latest_ms
             self.next_offset, self._end = min(note.offset, log_end), min(note.end, log_end)
         elif not self._snapshots.has_loaded_manifest:
             self._unsurveyed_end = log_end
 
-    def take(self, record: LogRecord) -> bool:
-        """Take over a record's misplaced changes; False if they have to become dead letters."""
-        self._has_begun |= self._context.detours.is_agreed
+    def take(self, record: LogRecord) -> None:
+        """Take over a record's misplaced changes."""
         self._latest_ms = max(self._latest_ms, record.record_time_ms)
-        if self._has_begun and not self._note.covers(record):
+        if not self._note.covers(record):
             self._context.detours.note_met()
             if not self.has_backlog:
                 self.next_offset = self._end = record.offset
             self.next_offset = min(self.next_offset, record.offset)
             self._end = max(self._end, record.offset + 1)
             self.start()
-        return self._has_begun
 
     def start(self) -> None:
         """Work the backlog off in the background, once the partition is active."""

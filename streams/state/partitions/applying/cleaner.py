@@ -5,6 +5,7 @@ from typing import Final
 from streams.state.partitions.appending.amender import Amender
 from streams.state.partitions.core import PartitionCore
 from streams.state.partitions.lifecycle import Phase
+from streams.state.rules.sweeping import GarbageSweep
 from transport.aio.time_slices import next_turn
 
 _EXPIRY_STEPS: Final = 1_000  # in one turn of the event loop
@@ -53,5 +54,6 @@ class PartitionCleaner:
         origins = self._view.possible_origins
         neighbours = self._view.neighbour_vectors(self._state.partition)
         # Some garbage counts in the fingerprint, so all regions must drop it alike.
-        self._amender.amending.sweep(bucket, origins, neighbours)
+        garbage = GarbageSweep(self._view.region, self._state, self._amender.amending)
+        garbage.sweep(bucket, origins, neighbours)
         self._state.collect(bucket, origins)

@@ -248,14 +248,13 @@ class RunApplier:
     def _letters_due(self, topic: str, record: LogRecord, outcome: Outcome) -> list[Rejected]:
         """Return the rejected parts of a record that need a dead letter.
 
-        A change in the wrong partition needs none, because its origin reroutes it. In our log that
-        is the detour's job, which declines it while an older node of the region could not do so.
+        A change in the wrong partition needs none, because its origin reroutes it.
         """
         invalid = [rejected for rejected in outcome.rejected if not _is_misplaced(rejected)]
         has_misplaced = len(invalid) < len(outcome.rejected)
-        if has_misplaced and (topic == REPLICA or self._detour.take(record)):
-            return invalid
-        return outcome.rejected
+        if has_misplaced and topic != REPLICA:
+            self._detour.take(record)
+        return invalid
 
     async def _write_dead_letters(
         self, topic: str, region: str, record: LogRecord, letters: list[Rejected], outcome: Outcome

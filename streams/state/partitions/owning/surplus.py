@@ -56,7 +56,7 @@ class SurplusPartitions:
             if len(ends) != self._found_count:
                 self._found_count = len(ends)
                 log.warning("topic.grown", topic=STATE, found=len(ends), used=self._count)
-            waiting.update(await self._follow(owned, ends, topic_id))
+            await self._follow(owned, ends, topic_id)
             await self._read_letters()
             # Producers that hash over all partitions also write to wrong ones among ours.
             waiting.update(max(self._count, number) for _, number in self._waiting.values())
@@ -81,13 +81,8 @@ class SurplusPartitions:
         self._letters_end = ends[0]
         self._waiting = {key: one for key, one in self._waiting.items() if one[0] >= start}
 
-    async def _follow(
-        self, owned: OwnedPartition, ends: Mapping[int, int], topic_id: str
-    ) -> list[int]:
-        """Return the partitions whose changes wait until all nodes are upgraded."""
+    async def _follow(self, owned: OwnedPartition, ends: Mapping[int, int], topic_id: str) -> None:
         offsets = await self._stored_offsets(ends, topic_id)
-        if not self._context.detours.is_agreed and not owned.detours.surplus:
-            return [number for number, offset in offsets.items() if offset < ends[number]]
         for number in offsets.keys() - owned.detours.surplus.keys():
             owned.detours.follow_surplus(number, range(offsets[number], ends[number]), self._decode)
         progress = {
@@ -97,7 +92,6 @@ class SurplusPartitions:
         }
         if progress:
             await save_settings(self._log, progress)
-        return []
 
     async def _stored_offsets(self, ends: Mapping[int, int], topic_id: str) -> dict[int, int]:
         stored: dict[str, Any] = {}

@@ -100,8 +100,6 @@ class Declaring:
     async def _check(self, table: Table) -> None:
         """Refuse what this node can tell by itself."""
         self._check_group()
-        if not self._tables.is_agreed:
-            raise _refused(table, "some nodes of this region are too old for tables: upgrade them")
         if self._tables.in_files.get(table.topic, {table}) != {table}:
             raise _refused(table, "a node's state.tables has it with other options: change those")
         if refusal := self._context.key_space_refusal(table.topic):
@@ -116,7 +114,7 @@ class Declaring:
             raise _refused(table, str(error)) from error
 
     def _check_group(self) -> None:
-        if self._tables.is_agreed is None:
+        if not self._tables.has_joined:
             raise NotYetError("this node has not joined its region's group yet: try again")
 
     async def _check_output(self, table: Table) -> None:

@@ -7,7 +7,7 @@ from connectors.retries import Retries
 from connectors.timing import Wakeup
 from schemas.errors import DwcpError, TableError, WriterFencedError
 from streams.monitoring.problems import Problem, ProblemKind, Severity
-from streams.ownership.assignment import TABLES, Assignment, Member
+from streams.ownership.assignment import Member
 from streams.state.tables import declarations
 from streams.state.tables.declarations import Table, check_topic, tables_in_files, unstated_in_files
 from streams.state.tables.io import admission, catalog
@@ -41,7 +41,7 @@ class Tables:
         self._unstated_in_files: set[str] = set()
         self._unstated_by_command: dict[str, bool] = {}
         self._catalogs: dict[str, ShapeCatalog] = {}
-        self._is_agreed: bool | None = None  # None until the node has joined its group
+        self.has_joined = False  # its consumer group
         self._changed = Wakeup()
         self._started = Wakeup()
         # Only the partitions' own writers are used, and a fenced one is given up.
@@ -52,11 +52,6 @@ class Tables:
         settings.subscribe(admission.PREFIX, lambda _name, _verdict: self._changed.set())
         context.manager.context.guards.append(OldRowGuard(context))
 
-    @property
-    def is_agreed(self) -> bool | None:
-        """Whether all nodes of the region know tables; None until this one has joined them."""
-        return self._is_agreed
-
     def declared(self) -> dict[str, set[Table]]:
         """Return the declarations of each topic; several contradict each other."""
         declared = {topic: {*tables} for topic, tables in self.in_files.items()}
@@ -64,9 +59,9 @@ class Tables:
             declared.setdefault(topic, set()).add(table)
         return dict(sorted(declared.items()))
 
-    def assign(self, assignment: Assignment, members: Collection[Member]) -> None:
+    def assign(self, members: Collection[Member]) -> None:
         """Follow a rebalance of the node's consumer group."""
-        self._is_agreed = TABLES in assignment.capabilities
+        self.has_joined = True
         self.in_files = tables_in_files(members)
         self._unstated_in_files = unstated_in_files(members)
         self._changed.set()
@@ -94,7 +89,7 @@ class Tables:
 
     async def close(self) -> None:
         """Stop all tables."""
-        self._is_agreed = None
+        self.has_joined = False
         while self.running:
             await self.running.popitem()[1].close()
 
@@ -105,8 +100,6 @@ class Tables:
                 "its options differ between `dwcp table add` and the nodes' state.tables: make "
                 "them equal"
             )
-        if self._is_agreed is False:
-            return "it waits until every node of the region is upgraded"
         return self.admission.refusal(topic)
 
     def status(self) -> list[TableStatus]:
@@ -135,17 +128,17 @@ class Tables:
         wanted = {
             topic: min(tables)
             for topic, tables in declared.items()
-            if self._is_agreed and len(tables) == 1 and self.admission.is_admitted(topic)
+            if self.has_joined and len(tables) == 1 and self.admission.is_admitted(topic)
         }
         for topic, running in [*self.running.items()]:
             if wanted.get(topic) != running.table:
                 await self.running.pop(topic).close()
-        for topic in sorted(wanted.keys() - self.running.keys()) if self._is_agreed else ():
+        for topic in sorted(wanted.keys() - self.running.keys()) if self.has_joined else ():
             self.running[topic] = RunningTable(self.context, wanted[topic], self._catalog(topic))
             self._started.set()
         for running in self.running.values():
             running.follow(self.context.held)
-        if self._is_agreed:
+        if self.has_joined:
             await self.admission.judge(declared)
 
     def _is_unstated(self, topic: str) -> bool:

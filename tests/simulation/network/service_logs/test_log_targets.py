@@ -12,7 +12,7 @@ from connectors.errors import NoTransactionsError
 from connectors.log import NewRecord, TopicSpec
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogUnavailableError
-from streams.ownership.assignment import MIRROR_SHARES, Assignment
+from streams.ownership.assignment import Assignment
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.records import OptIn, Stamp, encode
 from tests.harness.simulated.service_logs.calls import LOG, TOPIC, entries
@@ -22,7 +22,7 @@ FOR_EVER = {"retention.ms": "-1", "retention.bytes": "-1"}
 
 
 def add_old_node(region):
-    region.nodes[0].logs.assign(Assignment(frozenset(), capabilities=frozenset({MIRROR_SHARES})))
+    region.nodes[0].logs.assign(Assignment(frozenset()))
 
 
 def downgrade(region):

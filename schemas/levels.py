@@ -1,0 +1,44 @@
+"""Release levels: the one number by which a node knows what another can do.
+
+A node announces its level on links, in its consumer group and in the audit log. A region's level is
+the lowest of its nodes', and the federation's is the lowest of its regions'.
+
+For example, suppose that level 4 brings a new record for `dwcp.settings`. It is declared below as a
+`Feature` of level 4 whose readers are the `REGION`. The code that writes it first calls
+`Levels.require`, which names the nodes of a lower level until none is left.
+
+What depends on a node's build or settings is no level, such as `keyed-deltas` on a link.
+"""
+
+import enum
+from typing import Final, NamedTuple
+
+# A level is also the version of the link protocol, so 0.8.0 has 2.
+RELEASES: Final = {2: "0.8.0", 3: "0.9.0"}
+LOWEST_LEVEL: Final = min(RELEASES)  # that of a node or region which announces none
+OWN_LEVEL: Final = max(RELEASES)
+
+
+class Readers(enum.Enum):
+    """Which nodes must have a feature before anybody uses it."""
+
+    NODE = enum.auto()  # only the one that is asked, or at the other end of a link
+    REGION = enum.auto()
+    FEDERATION = enum.auto()
+
+
+class Feature(NamedTuple):
+    """Something that nodes below a level cannot read or do.
+
+    Attributes:
+        name: As messages show it. A field of a link message gives it as its `capability`.
+    """
+
+    name: str
+    level: int
+    readers: Readers
+
+
+# The gates. One of the lowest level is always open, so a test asks for its deletion.
+DETOUR_WAIT: Final = Feature("waiting for rerouted changes", 3, Readers.NODE)
+FEATURES: Final = (DETOUR_WAIT,)

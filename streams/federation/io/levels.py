@@ -1,0 +1,106 @@
+"""Follows the levels of a region's nodes and of other regions. See `schemas.levels`."""
+
+import asyncio
+import time
+from collections.abc import Collection
+from typing import Final, NoReturn
+
+from connectors.log import Log
+from connectors.records import records_until
+from connectors.retries import Retries
+from connectors.timing import Wakeup
+from schemas.levels import OWN_LEVEL, Feature, Readers
+from streams.federation.io.membership import Membership
+from streams.federation.levels import NAMES_MAX, RETIRE, Awaited, NodeLevels
+from streams.ownership.assignment import Member
+from streams.security.audit import read_act, write_act
+from streams.topics import AUDIT
+
+READ_S: Final = 30.0  # a retirement, or a start in another group, causes no rebalance
+
+
+class Levels:
+    """One node's view of the levels. Its own start must be in the audit log before it is used.
+
+    Attributes:
+        region_level: The lowest level of the region's nodes.
+    """
+
+    def __init__(self, log_: Log, membership: Membership) -> None:
+        self.region_level = OWN_LEVEL
+        self._log = log_
+        self._membership = membership
+        self._nodes = NodeLevels()
+        self._next_offset = 0
+        self._reading = asyncio.Lock()
+        self._rebalanced = Wakeup()
+
+    async def require(self, feature: Feature) -> None:
+        """Return if all nodes that must read a feature have its level.
+
+        Raises:
+            UpgradeAwaitedError: Names those that do not.
+            LogError: Kafka is away.
+        """
+        await self.catch_up()
+        awaited = self._below(feature.level)
+        if feature.readers is not Readers.FEDERATION:
+            awaited = awaited._replace(regions=[])
+        awaited.refuse(feature)
+
+    def to_json(self) -> dict[str, object]:
+        """Return `level` of the node's status."""
+        awaited = self._below(OWN_LEVEL)
+        return {
+            "node": OWN_LEVEL,
+            "region": self.region_level,
+            "federation": min([self.region_level, *self._membership.levels().values()]),
+            "older_nodes": awaited.nodes[:NAMES_MAX],
+            "older_regions": awaited.regions[:NAMES_MAX],
+            "remedy": awaited.text,
+        }
+
+    async def retire(self, names: Collection[str], by_node: str) -> set[str]:
+        """Stop counting those of these nodes that are absent, and return them; raises LogError."""
+        await self.catch_up()
+        if retired := self._nodes.absent.intersection(names):
+            act = {"node": by_node, "who": "DWCP", "right": "Kafka", "act": RETIRE}
+            content = {"nodes": sorted(retired)}
+            await write_act(self._log, self._membership.region, time.time(), act, content)
+            await self.catch_up()
+        return retired
+
+    def assign(self, members: Collection[Member]) -> None:
+        """Follow a rebalance of the node's consumer group."""
+        self._nodes.members = members
+        self._update()
+        self._rebalanced.set()
+
+    async def run(self) -> NoReturn:
+        """Keep reading the audit log."""
+        retries = Retries("levels.unread", is_optional=True)
+        await retries.repeat(self.catch_up, READ_S, sleep=self._rebalanced.sleep)
+
+    async def catch_up(self) -> None:
+        """Read the starts and retirements that are stored by now; raises LogError."""
+        async with self._reading:
+            ends = await self._log.end_offsets(AUDIT)
+            if ends[0] == self._next_offset:
+                return
+            starts = await self._log.start_offsets(AUDIT)
+            if self._next_offset < ends[0]:  # else the topic was created anew
+                starts = {0: max(starts[0], self._next_offset)}
+            async for _, record in records_until(self._log, AUDIT, starts, ends):
+                self._nodes.note(read_act(record.value or b""))
+            self._next_offset = ends[0]
+            self._update()
+
+    def _update(self) -> None:
+        self.region_level = min(self._nodes.older.values(), default=OWN_LEVEL)
+        if self._nodes.members:  # the audit log may have expired the starts of running nodes
+            self._membership.declare_level(self.region_level)
+
+    def _below(self, level: int) -> Awaited:
+        nodes = {node for node, own in self._nodes.older.items() if own < level}
+        regions = [region for region, own in self._membership.levels().items() if own < level]
+        return Awaited(sorted(nodes), sorted(nodes & self._nodes.absent), sorted(regions))

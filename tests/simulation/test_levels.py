@@ -1,0 +1,146 @@
+"""A feature waits for every node that must read it, whether that runs or not."""
+
+from schemas.errors import UpgradeAwaitedError
+from schemas.levels import LOWEST_LEVEL, OWN_LEVEL, Feature, Readers
+from streams import topics
+from streams.federation.io.levels import READ_S
+from tests.harness.simulated.topology import federate, simulated
+
+OF_REGION = Feature("a new record", OWN_LEVEL, Readers.REGION)
+OF_FEDERATION = Feature("a new change", OWN_LEVEL, Readers.FEDERATION)
+
+
+async def refusal(node, feature):
+    try:
+        await node.levels.require(feature)
+    except UpgradeAwaitedError as error:
+        return str(error)
+    return ""
+
+
+def levels(node):
+    level = node.status()["level"]
+    return level["region"], level["federation"]
+
+
+async def header(node):
+    async with node.world.http.get(f"{node.url}/ready") as response:
+        return int(response.headers["Dwcp-Level"])
+
+
+async def start_older(region, **settings):
+    node = region.launch(**settings)
+    node.level = LOWEST_LEVEL
+    await node.ready()
+    return node
+
+
+@simulated
+async def test_new_regions_wait_for_nobody():
+    world = await federate(["ab"])
+    await world.start()
+    await world.sleep(5)
+
+    for region in world:
+        assert levels(region.node) == (OWN_LEVEL, OWN_LEVEL)
+        assert await refusal(region.node, OF_FEDERATION) == ""
+        assert await header(region.node) == OWN_LEVEL
+
+
+@simulated
+async def test_an_older_node_holds_its_region_and_the_federation_until_its_upgrade():
+    world = await federate(["ab", "bc"])
+    a, _, c = world
+    await world.start()
+    new = await a.node.ready()
+    older = await start_older(a, node="old")
+    await world.sleep(5)
+
+    assert await refusal(new, OF_REGION) == "a new record needs release 0.9.0: upgrade old"
+    assert await header(new) == LOWEST_LEVEL
+    assert levels(c.node) == (OWN_LEVEL, LOWEST_LEVEL)
+    assert await refusal(c.node, OF_REGION) == ""
+    assert "upgrade all nodes in a;" in await refusal(c.node, OF_FEDERATION)
+    assert new.status()["health"] == "ok"
+
+    await older.stop()
+    await a.launch(node="old").ready()
+    await world.sleep(5)
+
+    assert levels(new) == levels(c.node) == (OWN_LEVEL, OWN_LEVEL)
+
+
+@simulated
+async def test_a_node_that_stopped_before_any_upgrade_counts_until_it_is_retired():
+    world = await federate(["ab"])
+    a, b = world
+    await (await start_older(a, node="old one")).stop()
+    await world.start()
+    await a.node.ready()
+    first, second = a.node, await a.launch().ready()
+
+    assert "`dwcp federation leave --node 'old one'`" in await refusal(first, OF_REGION)
+
+    _, answer = await first.post("/federation/retire", {"nodes": ["old one", "unknown"]})
+    assert answer["retired"] == ["old one"]
+    await world.sleep(READ_S + 5)
+    assert levels(first) == levels(second) == levels(b.node) == (OWN_LEVEL, OWN_LEVEL)
+
+    await (await start_older(a, node="old one")).stop()
+    assert "old one" in await refusal(first, OF_REGION)
+
+
+@simulated
+async def test_a_running_node_counts_even_if_its_start_has_expired():
+    world = await federate(["ab"])
+    a = world["a"]
+    await start_older(a, node="old")
+    a.cluster.truncate(topics.AUDIT, 0, a.cluster.offsets(topics.AUDIT)[0][1])
+    new = await a.launch().ready()
+
+    _, answer = await new.post("/federation/retire", {"nodes": ["old"]})
+
+    assert answer["retired"] == []
+    assert (await refusal(new, OF_REGION)).endswith("upgrade old")
+
+
+@simulated
+async def test_a_node_of_another_consumer_group_counts():
+    world = await federate(["ab"])
+    a = world["a"]
+    await world.start()
+    new = await a.node.ready()
+    await start_older(a, node="mirror", state={"enabled": False}, group={"id": "mirrors"})
+
+    assert "upgrade mirror" in await refusal(new, OF_REGION)
+
+
+@simulated
+async def test_an_absent_region_counts_until_it_is_evicted():
+    world = await federate(["ab"])
+    a, b = world
+    await world.start("a")
+    older = await start_older(b)
+    await world.sleep(5)
+    await older.stop()
+    await a.stop()
+    await a.launch().ready()
+
+    assert "upgrade all nodes in b;" in await refusal(a.node, OF_FEDERATION)
+
+    await a.node.post("/federation/evict", {"region": "b"})
+    await world.sleep(5)
+    assert await refusal(a.node, OF_FEDERATION) == ""
+
+
+@simulated
+async def test_a_link_shows_a_rollback_that_the_directory_does_not():
+    world = await federate(["ab"])
+    await world.start()
+    await world.sleep(5)
+    node = world["a"].node
+
+    node.membership.note_answer("b", LOWEST_LEVEL)
+
+    assert node.membership.directory.entries["b"].level == OWN_LEVEL
+    assert "upgrade all nodes in b;" in await refusal(node, OF_FEDERATION)
