@@ -78,6 +78,7 @@ async def test_our_writers_keep_to_the_recorded_count():
     assert documents(region) == [{"n": 3}] * len(IDS)
     assert await visible_partition_count(region.log, topics.STATE) == COUNT
     assert await region_of(region.log) == "ams"
+    await region.manager.release(0)  # it follows the added partitions
 
 
 @pytest.mark.parametrize("form", [{}, {"__faust": {}}])
@@ -100,7 +101,8 @@ async def test_stock_writes_degrade_health_until_their_stored_letters_are_replay
 async def test_a_crash_of_the_replay_doubles_nothing(monkeypatch):
     region = await grown()
     await region.log.append(topics.STATE, elsewhere("e"), [NewRecord(None, ADD)])
-    await region.fold()
+    with without_rerouting():
+        await region.fold()
     append = region.log.append
 
     async def crash(topic, partition, records):
@@ -116,6 +118,7 @@ async def test_a_crash_of_the_replay_doubles_nothing(monkeypatch):
 
     assert await watch(region) == ""
     assert region.shown("e") == {"n": 1}
+    await region.manager.release(0)
 
 
 async def test_the_offsets_of_older_releases_are_read_and_kept_up():

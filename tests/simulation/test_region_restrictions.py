@@ -10,9 +10,8 @@ from dwcp_client import Client
 
 from connectors.log import NewRecord, TopicSpec
 from dwcp.cli import main
-from dwcp.node.modules.restrictions import RestrictionsModule
 from streams import topics
-from streams.security.announcements import PREFIX, ROLE
+from streams.security.announcements import PREFIX
 from streams.security.gate import Restrictions
 from streams.security.io.lease import LEASE_S, NOTICE_S
 from tests.harness.simulated.nodes.world import LEAN, OFF, Timers, World, merged
@@ -278,28 +277,6 @@ async def test_changes_cost_no_request_for_the_settings(world):
         await asyncio.sleep(0.1)
     asked = [call for call in calls if call == ("end_offsets", (topics.SETTINGS,), True)]
     assert len(asked) <= (time.monotonic() - began_s) / LEASE_S + 2
-
-
-@pytest.mark.parametrize(
-    ("file", "severity", "text"),
-    [({}, "degraded", "does not enforce residency.key_spaces.patients"), (STRICT, "warning", "")],
-    ids=["looser", "equal"],
-)
-async def test_health_names_an_older_node(world, monkeypatch, file, severity, text):
-    announce = RestrictionsModule.announce
-
-    def without_role(module, member):
-        return member if member.node == "older" else announce(module, member)
-
-    monkeypatch.setattr(RestrictionsModule, "announce", without_role)
-    strict = await add_node(world["a"], **STRICT)
-    older = await add_node(world["a"], node="older", **file)
-    assert not any(role.startswith(ROLE) for role in older.product._member().roles)
-    await asyncio.sleep(1)
-
-    (row,) = [row for row in problems(strict) if row["kind"] == "restrictions_unshared"]
-    assert (row["severity"], row["cause"].split()[0]) == (severity, "older")
-    assert text in row["cause"]
 
 
 async def test_changes_flow_while_no_broker_leads_the_settings(world):

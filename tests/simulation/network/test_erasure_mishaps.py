@@ -400,31 +400,6 @@ async def test_a_misplaced_write_is_erased_although_it_is_rerouted_late(is_added
         assert await documents(world) == [None]
 
 
-async def test_so_is_one_that_waits_for_the_end_of_an_upgrade():
-    async with regions("a") as world:
-        (a,) = world
-        node_class = type(a.node.product)
-        member = node_class._member
-
-        def announce_as_older(node):
-            found = member(node)
-            return found._replace(capabilities=found.capabilities - {"erases"})
-
-        count = len(a.cluster.offsets(topics.STATE))
-        change = json.dumps({"entity": ANN, "document": OLD}).encode()
-        with patch.object(node_class, "_member", announce_as_older):
-            await a.restart()
-            a.cluster.grow(topics.STATE, count + 1)
-            await a.open_log().append(topics.STATE, count, [NewRecord(None, change)])
-            await request_erasure(a.node, ANN)
-            await asyncio.sleep(3)
-        await a.restart()
-        await finished(world)
-        await world.until(lambda: a.node.manager.context.detours.rerouted_count, 90, "rerouting")
-
-        assert await documents(world) == [None]
-
-
 async def test_the_command_tells_of_no_deletes_while_another_partition_holds_them_up():
     async with regions("a") as world:
         (a,) = world

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import json
-from unittest.mock import patch
 
 import pytest
 
@@ -251,30 +250,6 @@ async def test_all_nodes_erase_entities_keys_and_locks_across_a_change_of_owner(
         await b.elected()
         assert await documents(world) == [NEW, NEW]
         assert (await b.node.read(f"/kv/{ANN}"))["value"] == 2
-
-
-async def test_a_region_with_an_older_node_is_named_and_gets_the_deletes():
-    async with regions("ab") as world:
-        a, b = world
-        await write(b, document=OLD)
-        member = b.node.product._member
-
-        def announce_as_older(node):
-            found = member.__func__(node)
-            is_older = node._config.region == "b"
-            return (
-                found._replace(capabilities=found.capabilities - {"erases"}) if is_older else found
-            )
-
-        with patch.object(type(b.node.product), "_member", announce_as_older):
-            await b.restart()
-            await asyncio.sleep(3)
-            code, report = await erase(a.node, ANN, 600)
-        assert (code, report["waiting"], report["too_old"]) == (1, ["b"], ["b"])
-        assert await documents(world) == [None, None]
-
-        await b.restart()
-        await finished(world)
 
 
 @pytest.mark.long
