@@ -15,8 +15,9 @@ from typing import Final, NamedTuple
 
 # A level is also the version of the link protocol, so 0.8.0 has 2.
 RELEASES: Final = {2: "0.8.0", 3: "0.9.0"}
-LOWEST_LEVEL: Final = min(RELEASES)  # that of a node or region which announces none
+LOWEST_LEVEL: Final = min(RELEASES)  # nodes below it are refused
 OWN_LEVEL: Final = max(RELEASES)
+UNANNOUNCED_LEVEL: Final = 2  # of a node or region that names none, as 0.8.0 does
 
 
 class Readers(enum.Enum):

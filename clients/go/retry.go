@@ -25,6 +25,7 @@ type request struct {
 	path   string
 	body   any // nil makes it a GET, and an upload a PUT
 	header http.Header
+	level  int // the release level that it needs, if that is above the lowest
 
 	isIdempotent     bool                       // retry it even if a node may have applied it
 	passesSilentNode bool                       // send it to another node if one gives no answer; any answer is final
@@ -47,6 +48,11 @@ func (c *Client) urls() []string {
 
 // do sends a request to one node after the other, for as long as repeating it is safe.
 func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
+	if r.level > 0 {
+		if err := c.requireLevel(ctx, r.level); err != nil {
+			return nil, err
+		}
+	}
 	list, retries := c.nodeList(), c.newBackoff()
 	index, began := int(list.first.Load()), time.Now()
 	hasOthers := len(list.nodes) > 1

@@ -69,6 +69,8 @@ def _show(nodes: list[dict[str, Any]]) -> None:
         _show_verdict(node)
         if kernel := node.get("batch_kernel"):
             console.print(f"  batch kernel: {kernel}", style="dim")
+        if remedy := node.get("level", {}).get("remedy"):  # 0.8.0 has no level
+            console.print(f"  older nodes still count: {remedy}", style="dim")
         if node["modules"].get("state", {}).get("health") != "off":
             console.print(_node_table(node))
         if node["links_out"]:

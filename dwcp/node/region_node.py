@@ -333,7 +333,7 @@ class RegionNode:
         ProcessCollector(registry=registry)
         dispatcher = dispatcher_of(server.web)
         dispatcher.forwarder = server.forwarder
-        dispatcher.region_level = lambda: self._node.levels.region_level
+        dispatcher.levels = self._node.levels
         registry.register(dispatcher)
         shown_config = config.model_dump(mode="json")
         routes.add_routes(server.web, self.status, registry, shown_config, self._is_serving)

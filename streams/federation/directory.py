@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pydantic import BaseModel, ConfigDict
 
-from schemas.levels import LOWEST_LEVEL
+from schemas.levels import UNANNOUNCED_LEVEL
 from streams.security.gate import Restrictions
 from streams.security.residency import Residency
 
@@ -47,7 +47,7 @@ class RegionEntry(BaseModel):
     notes_reviews: bool = False
     gaps_until_ms: Mapping[str, int] = {}
     erases: bool = False
-    level: int = LOWEST_LEVEL
+    level: int = UNANNOUNCED_LEVEL
 
     @property
     def restrictions(self) -> Restrictions:

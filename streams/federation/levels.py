@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from schemas.errors import UpgradeAwaitedError
-from schemas.levels import LOWEST_LEVEL, OWN_LEVEL, RELEASES, Feature
+from schemas.levels import OWN_LEVEL, RELEASES, UNANNOUNCED_LEVEL, Feature
 from streams.ownership.assignment import Member
 
 START: Final = "start"
@@ -45,7 +45,7 @@ class NodeLevels:
         match act:
             case {"act": kind, "node": str(node)} if kind == START:
                 level = act.get("level")
-                self._older[node] = level if isinstance(level, int) else LOWEST_LEVEL
+                self._older[node] = level if isinstance(level, int) else UNANNOUNCED_LEVEL
                 if self._older[node] >= OWN_LEVEL:
                     del self._older[node]
             case {"act": kind, "content": {"nodes": list(nodes)}} if kind == RETIRE:

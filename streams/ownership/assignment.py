@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
-from schemas.levels import LOWEST_LEVEL
+from schemas.levels import UNANNOUNCED_LEVEL
 from streams.ownership.moves import Progress, Steps, plan_steps
 
 STATE: Final = "state"
@@ -71,7 +71,7 @@ class Member(NamedTuple):
     def level(self) -> int:
         """Its release level."""
         numbers = (role.removeprefix(LEVEL) for role in self.roles if role.startswith(LEVEL))
-        return next((int(number) for number in numbers if number.isdecimal()), LOWEST_LEVEL)
+        return next((int(number) for number in numbers if number.isdecimal()), UNANNOUNCED_LEVEL)
 
     def encode(self) -> bytes:
         """Write it for the group."""

@@ -194,6 +194,8 @@ def follow_assignment(app: faust.App, listener: Callable[[Assignment], None]) ->
 def has_outdated_member(app: faust.App) -> bool:
     """Tell whether the group's last generation has a member below the lowest level."""
     assignor: SharingAssignor = app.transport.assignor
+    if any(member.level < LOWEST_LEVEL for member in assignor.members):
+        return True
     return bool(assignor.members) and not CAPABILITIES.issubset(assignor.assignment.capabilities)
 
 

@@ -1,9 +1,16 @@
 """A feature waits for every node that must read it, whether that runs or not."""
 
+from dataclasses import replace
+
+import pytest
+
+from dwcp.client.http import NodeAccess, connected
+from dwcp.client.shared import ClientError, Request
 from schemas.errors import UpgradeAwaitedError
 from schemas.levels import LOWEST_LEVEL, OWN_LEVEL, Feature, Readers
 from streams import topics
 from streams.federation.io.levels import READ_S
+from tests.harness.cli import typed
 from tests.harness.simulated.topology import federate, simulated
 
 OF_REGION = Feature("a new record", OWN_LEVEL, Readers.REGION)
@@ -144,3 +151,31 @@ async def test_a_link_shows_a_rollback_that_the_directory_does_not():
 
     assert node.membership.directory.entries["b"].level == OWN_LEVEL
     assert "upgrade all nodes in b;" in await refusal(node, OF_FEDERATION)
+
+
+@simulated
+async def test_a_client_sends_no_call_above_the_region_s_level():
+    world = await federate(["ab"])
+    a = world["a"]
+    new = await a.launch().ready()
+    eviction = Request("/federation/evict", {"region": "b"}, level=OWN_LEVEL)
+    await start_older(a, node="old")
+
+    async with connected(new.url, "", NodeAccess()) as client:
+        with pytest.raises(ClientError, match="needs release level 3, but the region has 2"):
+            await client.ask(eviction)
+        assert new.membership.evicted() == []
+
+        await client.ask(replace(eviction, level=LOWEST_LEVEL))
+    await world.until(new.membership.evicted, 5, "the eviction")
+
+
+@simulated
+async def test_status_names_whom_new_features_wait_for():
+    world = await federate(["ab"])
+    await (await start_older(world["a"], node="old")).stop()
+    new = await world["a"].launch().ready()
+
+    shown = (await typed("status", new)).stdout
+
+    assert "older nodes still count: upgrade old; retire what is gone" in " ".join(shown.split())

@@ -47,6 +47,7 @@ RETRY_S_MAX: Final = 300.0  # half the time for which a region remembers an idem
 _ANSWER_S: Final = 10.0
 _SILENCE_S: Final = 60.0
 _SLACK_S: Final = 0.01
+_UNANNOUNCED_LEVEL: Final = 2  # of release 0.8.0, which sends no header
 _NOT_IN_HEADER: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]")
 _BROKEN: Final = (aiohttp.ClientError, TimeoutError, ValueError)
 _UNSENT: Final = (
@@ -83,6 +84,7 @@ class Request:
         turn: Held during each attempt, to limit the connections that such requests take.
         on_attempt: Called before each attempt is sent.
         parse_line: Reads each line of a list.
+        level: The release level that it needs, if that is above the lowest.
     """
 
     path: str
@@ -102,6 +104,7 @@ class Request:
     turn: asyncio.Semaphore | None = None
     on_attempt: Callable[[], None] = lambda: None
     parse_line: Callable[[bytes], Any] = json.loads
+    level: int = 0
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -276,9 +279,24 @@ class Nodes:
                 self._leave(node, error)
             raise
 
+    async def _require_level(self, level: int) -> None:
+        """Refuse a call before it is sent, because an older node might ignore a part of it.
+
+        Any node tells the lowest level of its region, so this holds behind a load balancer.
+        """
+
+        async def read(_node: int, response: aiohttp.ClientResponse) -> int:
+            async with response:
+                return int(response.headers.get("Dwcp-Level", _UNANNOUNCED_LEVEL))
+
+        if level and (found := await self._retry(Request("/ready"), read)) < level:
+            text = f"this call needs release level {level}, but the region has {found}"
+            raise DwcpError("UpgradeAwaited", f"{text}: upgrade its nodes", HTTPStatus.CONFLICT)
+
     async def _retry(
         self, request: Request, read: Callable[[int, aiohttp.ClientResponse], Awaitable[T]]
     ) -> T:
+        await self._require_level(request.level)
         is_write, has_others = request.body is not None, len(self.urls) > 1
         is_repeatable = request.is_idempotent or (has_others and not is_write)
         can_switch = is_repeatable and (has_others or request.is_urgent) and self.retry_s > 0

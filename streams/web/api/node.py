@@ -28,12 +28,27 @@ class Readiness(TypedDict):
     is_ready: bool
 
 
+class LevelStatus(TypedDict):
+    """Release levels: the node's own, and the lowest in its region and in the federation."""
+
+    node: int
+    region: int
+    federation: int
+    older_nodes: list[str]
+    """Of this region, also stopped ones; at most 100"""
+    older_regions: list[str]
+    """Also absent ones; at most 100"""
+    remedy: str
+    """Empty if none is older"""
+
+
 class Status(Readiness, Verdict):
     """The node's health. Its modules add further keys for operators."""
 
     region: str
     node: str
     version: str
+    level: LevelStatus
     uptime_s: float
     modules: dict[str, ModuleHealth]
     entities: int

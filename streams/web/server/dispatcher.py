@@ -22,7 +22,7 @@ from prometheus_client.registry import Collector
 from pydantic import BaseModel
 
 from schemas.errors import DwcpError, InvalidChangeError
-from schemas.levels import OWN_LEVEL
+from streams.federation.io.levels import Levels
 from streams.web.api.operation import (
     READING,
     STREAMED,
@@ -67,8 +67,8 @@ class Dispatcher(Collector):
     Its attributes are set before the server starts.
 
     Attributes:
-        region_level: Returns the lowest release level of the region's nodes. Every answer has it,
-            so a client behind a load balancer learns from any node what all of them can do.
+        levels: Every answer has the region's level, so a client behind a load balancer learns from
+            any node what all of them can do.
         counts: By the name of the operation.
     """
 
@@ -78,7 +78,7 @@ class Dispatcher(Collector):
         self.auditor: Auditor | None = None
         self.bounds = Bounds(WebLimits())
         self.forwarder = Forwarder(Neighbours())
-        self.region_level: Callable[[], int] = lambda: OWN_LEVEL
+        self.levels: Levels | None = None
         self.counts: defaultdict[str, OperationCounts] = defaultdict(OperationCounts)
         self._router = app.router
         self._refusals: dict[str, DwcpError] = {}  # by the start of a path
@@ -248,7 +248,8 @@ class Dispatcher(Collector):
     async def _begin_answer(self, request: web.Request, response: web.StreamResponse) -> None:
         # A cache may otherwise reuse an answer (RFC 9111, 4.2.2), even a linearizable read.
         response.headers.setdefault("Cache-Control", "no-store")
-        response.headers["Dwcp-Level"] = str(self.region_level())
+        if self.levels is not None:
+            response.headers["Dwcp-Level"] = str(self.levels.region_level)
         announce_progress(request, response)
         if streaming := self._calls.get(request.protocol):
             streaming.begun_s = time.monotonic()
