@@ -26,6 +26,7 @@ _GENERAL_ERRORS = (
     errors.PreconditionFailedError,
     errors.RecordTooLargeError,
     errors.IdempotencyKeyReusedError,
+    errors.UpgradeAwaitedError,
     errors.TooManyIdempotencyKeysError,
     errors.PartitionNotHeldError,
     errors.NotYetError,
