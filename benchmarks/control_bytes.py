@@ -36,8 +36,8 @@ from benchmarks.state_rates.steady import steady_fleet
 from benchmarks.wan.regions import latency_counts, median_and_p99_ms
 from connectors.embedded.jars import KAFKA_VERSION
 from connectors.kafka.log import KafkaLog
-from dwcp.client.http import get_json, post_json
-from dwcp.client.keys import Keys
+from dwcp.client.http import NodeAccess, get_json, post_json
+from dwcp.client.keys import key_commands
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from dwcp.demo.steady import steady_load
 from schemas.registry import decode_event
@@ -213,9 +213,9 @@ async def watch(cluster: DemoCluster, log: KafkaLog, work: Awaitable[None]) -> S
 async def put_keys(url: str, seconds: int, puts_per_s: float) -> None:
     """Write keys at a steady rate."""
     began_s = time.monotonic()
-    async with Keys(url) as keys:
+    async with key_commands(url, NodeAccess()) as keys:
         for number in range(round(seconds * puts_per_s)):
-            await keys.put(f"jobs/{number % 100}", number)
+            await keys.put(f"jobs/{number % 100}", number, None)
             await asyncio.sleep(max(0.0, began_s + number / puts_per_s - time.monotonic()))
 
 

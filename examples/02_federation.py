@@ -14,25 +14,44 @@ from collections.abc import Awaitable
 from pathlib import Path
 from typing import Any
 
+import aiohttp
 from dwcp_client import Client, DwcpError
 
-from dwcp.client.http import get_json, post_json
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
-from schemas.errors import NodeError
+
+
+class RefusedError(Exception):
+    """A node or a command has answered with an error."""
+
+
+def checked(answer: dict[str, Any]) -> dict[str, Any]:
+    """Return an answer, unless it is an error."""
+    if "error" in answer:
+        raise RefusedError(answer["error"]["message"])
+    return answer
+
+
+async def get_json(url: str, path: str) -> dict[str, Any]:
+    """Read over plain HTTP."""
+    async with aiohttp.request("GET", url + path) as response:
+        return checked(await response.json())
+
+
+async def post_json(url: str, path: str, body: dict[str, Any]) -> dict[str, Any]:
+    """Write over plain HTTP."""
+    async with aiohttp.request("POST", url + path, json=body) as response:
+        return checked(await response.json())
 
 
 async def cli(*words: str) -> Any:
-    """Run a command; an error of it is a `NodeError` here."""
+    """Run a command, and return its JSON."""
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "dwcp", *words, "--json"),
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.DEVNULL,
     )
     written, _ = await process.communicate()
-    found = json.loads(written.splitlines()[-1])
-    if "error" in found:
-        raise NodeError(found["error"]["message"])
-    return found
+    return checked(json.loads(written.splitlines()[-1]))
 
 
 async def show(call: str, *ways: Awaitable[Any], fails: str = "") -> list[Any]:
@@ -42,7 +61,7 @@ async def show(call: str, *ways: Awaitable[Any], fails: str = "") -> list[Any]:
         try:
             answers.append(await answer)
             text, is_expected = str(answers[-1]), not fails
-        except (DwcpError, NodeError) as error:
+        except (DwcpError, RefusedError) as error:
             text, is_expected = f"refused: {error}", bool(fails) and fails in str(error)
         print(f"{call:28} {way:7} {text[:150]}")
         assert is_expected, f"{call}: {text}"

@@ -5,7 +5,7 @@ import json
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -15,11 +15,10 @@ from dwcp.cli.kv_admin import load, locks
 from dwcp.cli.literal import json_text
 from dwcp.cli.output import console, emit_json, json_option, progress_console
 from dwcp.client.http import NodeAccess
+from dwcp.client.keys import key_commands
+from dwcp.client.shared import KeyCommands, KeyValue
 from schemas.errors import ConfigError, NodeError
 from schemas.text.arguments import json_or_text
-
-if TYPE_CHECKING:
-    from dwcp.client.keys import Found, Keys
 
 
 @click.group(
@@ -65,7 +64,7 @@ def put(
 ) -> None:
     """Write VALUE, JSON or plain text, to KEY; null deletes it."""
     content = json_or_text(value)
-    _do(name, url, access, lambda keys: keys.put(name, content, ttl_s=ttl_s), as_json=as_json)
+    _do(name, url, access, lambda keys: keys.put(name, content, None, ttl_s), as_json=as_json)
 
 
 @kv.command()
@@ -78,7 +77,7 @@ def cas(
 ) -> None:
     """Write VALUE to KEY if its version is EXPECTED; 0 means absent."""
     content = json_or_text(value)
-    _do(name, url, access, lambda keys: keys.put(name, content, expected=expected), as_json=as_json)
+    _do(name, url, access, lambda keys: keys.put(name, content, expected), as_json=as_json)
 
 
 @kv.command()
@@ -139,10 +138,8 @@ async def _dump_of_node(node: NodeInstead, source: str) -> Mapping[str, tuple[An
 
 
 async def _list(prefix: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
-    from dwcp.client.keys import Keys  # noqa: PLC0415 - `dwcp --help` stays fast
-
-    async with Keys(url, access) as keys:
-        rows = await keys.rows(prefix)
+    async with key_commands(url, access) as keys:
+        rows = [row async for row in keys.rows(prefix)]
     for row in rows:
         del row["scope"]
     if as_json:
@@ -157,14 +154,12 @@ def _do(
     name: str,
     url: str,
     access: NodeAccess,
-    act: "Callable[[Keys], Awaitable[Found]]",
+    act: Callable[[KeyCommands], Awaitable[KeyValue]],
     *,
     as_json: bool,
 ) -> None:
-    from dwcp.client.keys import Keys  # noqa: PLC0415 - `dwcp --help` stays fast
-
-    async def asked() -> "Found":
-        async with Keys(url, access) as keys:
+    async def asked() -> KeyValue:
+        async with key_commands(url, access) as keys:
             return await act(keys)
 
     found = asyncio.run(asked())

@@ -1,13 +1,14 @@
 """`dwcp lock`: run a command while a lock is held."""
 
 import asyncio
+import contextlib
 import functools
 import os
 import signal
 import socket
 import sys
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Self
 
 import click
 
@@ -15,13 +16,12 @@ from connectors.embedded.process import GuardedProcess
 from dwcp.cli.client import access_options, url_option
 from dwcp.cli.output import reports_errors
 from dwcp.client.http import NodeAccess
+from dwcp.client.keys import key_commands
+from dwcp.client.shared import STOP_SHARE, ClientError, Lock, Locks, lock_key
 from schemas.consensus_errors import LockLostError
-from schemas.errors import ConfigError, DwcpError
+from schemas.errors import ConfigError
 
-if TYPE_CHECKING:
-    from dwcp.client.keys import Lock
-
-_Renew = Callable[[], Awaitable[None]]
+_Renew = Callable[[], Awaitable[object]]
 
 _INTERRUPTED: Final = 130
 _KILL_SHARE: Final = 0.8  # of the time that is left of a lease when it counts as lost
@@ -72,7 +72,6 @@ def run(
     goes on if the lock is still held, and is killed otherwise. No other suspension, such as by
     SIGSTOP, reaches it.
     """
-    from dwcp.client.keys import STOP_SHARE, Keys  # noqa: PLC0415 - `dwcp --help` stays fast
 
     async def hold() -> int:
         task = asyncio.current_task()
@@ -85,10 +84,12 @@ def run(
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, end)
         holder = f"{socket.gethostname()} {os.getpid()}"
-        async with (
-            Keys(url, access) as keys,
-            keys.lock(name, holder=holder, ttl_s=ttl_s, wait_s=wait_s) as held,
-        ):
+        async with key_commands(url, access) as keys, contextlib.AsyncExitStack() as stack:
+            locks = Locks(keys)
+            stack.push_async_callback(locks.close)
+            held = await stack.enter_async_context(
+                locks.hold(lock_key(name), holder, ttl_s, wait_s)
+            )
             renew = functools.partial(keys.renew, held.key, held.fence, ttl_s)
             return await _run_while_held(command, held, renew, ttl_s * STOP_SHARE * _KILL_SHARE)
 
@@ -99,7 +100,7 @@ def run(
 
 
 async def _run_while_held(
-    command: tuple[str, ...], held: "Lock", renew: _Renew, stop_s: float
+    command: tuple[str, ...], held: Lock, renew: _Renew, stop_s: float
 ) -> int:
     """Return the command's exit code.
 
@@ -133,13 +134,13 @@ async def _run_while_held(
     raise LockLostError(f"{held.key} was not renewed in time: the command was stopped")
 
 
-async def _resume_if_held(process: GuardedProcess, held: "Lock", renew: _Renew) -> None:
+async def _resume_if_held(process: GuardedProcess, held: Lock, renew: _Renew) -> None:
     """Let a suspended command go on once the lease is renewed, or else count the lock as lost."""
 
     async def resume() -> None:
         try:
             await renew()
-        except DwcpError:
+        except ClientError:
             held.lost.set()
         else:
             process.resume()

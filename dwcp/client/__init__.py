@@ -1,1 +1,1 @@
-"""Clients of a node's HTTP API, for our commands and for Python services."""
+"""How our commands call nodes. It is internal: programs use `dwcp_client`, or HTTP."""

@@ -1,5 +1,4 @@
 """Talks to a node's HTTP API: the requests of `dwcp_client`, with the errors of `schemas`."""
-# ruff: noqa: E402
 
 import asyncio
 import contextlib
@@ -22,10 +21,6 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
-
-from dwcp_packages import require_packages
-
-require_packages("schemas", "connectors", "transport")
 
 from connectors.embedded.host import LOOPBACK
 from dwcp.client.shared import ClientError, Credentials, Nodes, Request, bearer_header, is_unsent

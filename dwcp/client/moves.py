@@ -4,16 +4,11 @@ Example:
     moved = await move_image("http://127.0.0.1:6066", MoveOrder("vm/web.img", "us-east"))
     print(moved["sha256"], moved["sent_bytes"])
 """
-# ruff: noqa: E402
 
 import asyncio
 import time
 from collections.abc import Callable
 from typing import Any, Final
-
-from dwcp_packages import require_packages
-
-require_packages("streams")
 
 from dwcp.client.http import NodeAccess, get_json, post_json
 from schemas.errors import MoveError, NodeError

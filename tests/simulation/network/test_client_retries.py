@@ -8,7 +8,6 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from dwcp_client import Client, DwcpError, KeyValue, Leader
 
-from dwcp.client.keys import Keys
 from streams.web.server.dispatcher import dispatcher_of
 from streams.web.server.statuses import json_error
 
@@ -161,17 +160,12 @@ async def test_a_leader_outlasts_a_silent_node_and_hands_over(proxy, nodes):
 
 @pytest.mark.long_except("2")
 @pytest.mark.parametrize("ttl_s", [2, 10])
-async def test_both_lock_clients_outlast_a_silent_node(proxy, nodes, ttl_s):
+async def test_a_lock_outlasts_a_silent_node(proxy, nodes, ttl_s):
     urls = f"{proxy.url},{nodes[1].url}"
-    async with (
-        Keys(urls) as keys,
-        Client(urls) as dwcp,
-        keys.lock("command", ttl_s=ttl_s) as of_command,
-        dwcp.keys.lock("service", ttl_s=ttl_s) as of_service,
-    ):
+    async with Client(urls) as dwcp, dwcp.keys.lock("service", ttl_s=ttl_s) as lock:
         proxy.is_silent = True
         await asyncio.sleep(2 * ttl_s)
-        assert (of_command.lost.is_set(), of_service.lost.is_set()) == (False, False)
+        assert not lock.lost.is_set()
 
 
 @pytest.mark.long

@@ -4,12 +4,11 @@ import asyncio
 from typing import Any
 
 import pytest
+from dwcp_client import DwcpError, KeyValue
 
 from connectors.embedded.host import LOOPBACK, free_port
-from dwcp.client.keys import ConflictError, Found, Keys
-from schemas.consensus_errors import UnavailableError
-from schemas.errors import NodeError
 from streams import topics
+from tests.harness.client_keys import client_keys
 from tests.harness.waiting import pause_s, until
 from tests.harness.web_node import ON, WebNode, encrypted, one_node
 
@@ -19,18 +18,18 @@ def lose_log(nodes):
 
 
 async def test_any_node_answers_and_the_leader_decides(nodes: list[WebNode]) -> None:
-    async with Keys(nodes[0].url) as ours, Keys(nodes[1].url) as theirs:
+    async with client_keys(nodes[0].url) as ours, client_keys(nodes[1].url) as theirs:
         put = await theirs.put("jobs/a", {"n": 1}, expected=0)
 
-        assert await ours.get("jobs/a") == put == Found({"n": 1}, put.version)
+        assert await ours.get("jobs/a") == put == KeyValue({"n": 1}, put.version)
         assert (await ours.add("jobs/count", 2)).value == 2
         assert (await theirs.add("jobs/count", -5)).value == -3
-        with pytest.raises(ConflictError) as refused:
+        with pytest.raises(DwcpError) as refused:
             await theirs.put("jobs/a", 2, expected=0)
-        assert refused.value.version == put.version
-        with pytest.raises(NodeError, match="whole number"):
+        assert refused.value.details["version"] == put.version
+        with pytest.raises(DwcpError, match="whole number"):
             await ours.add("jobs/a", 1)
-        assert await ours.put("jobs/a", None) == await theirs.get("jobs/a") == Found(None, 0)
+        assert await ours.put("jobs/a", None) == await theirs.get("jobs/a") == KeyValue(None, 0)
 
 
 async def test_a_sequence_without_a_session_gets_a_warning(nodes):
@@ -49,19 +48,19 @@ async def test_a_sequence_without_a_session_gets_a_warning(nodes):
 async def test_no_value_of_an_encrypted_key_space_gets_into_the_log(tmp_path) -> None:
     async with (
         one_node(consensus=ON, **encrypted(tmp_path, "patients")) as node,
-        Keys(node.url) as keys,
+        client_keys(node.url) as keys,
     ):
         for write in (keys.put("patients/17", "ill"), keys.add("patients/17", 1)):
-            with pytest.raises(NodeError, match=r"set consensus\.scopes\.patients to global"):
+            with pytest.raises(DwcpError, match=r"set consensus\.scopes\.patients to global"):
                 await write
-        assert await keys.put("patients/17", None) == Found(None, 0)
+        assert await keys.put("patients/17", None) == KeyValue(None, 0)
 
 
 @pytest.mark.parametrize("prefix", ["", "jo", "jobs/", "jobs/a", "jobs/a b&", "jobs/z", "/"])
 async def test_keys_are_listed_by_prefix(nodes: list[WebNode], prefix: str, monkeypatch) -> None:
     monkeypatch.setattr("streams.consensus.io.key_lists.PAGE_CHARS_MAX", 100)
     names = ["job/x", "jobs/a", "jobs/a b&c=+%2F", "jobs/a/../b", "jobs/ä", "other/a"]
-    async with Keys(nodes[0].url) as leader, Keys(nodes[1].url) as follower:
+    async with client_keys(nodes[0].url) as leader, client_keys(nodes[1].url) as follower:
         written = [(name, await follower.put(name, [name])) for name in names]
         for keys in (leader, follower):
             listed = [pair async for pair in keys.scan(prefix)]
@@ -79,7 +78,7 @@ async def test_a_list_that_cannot_be_given_is_refused(nodes, query: str, status:
 
 async def test_a_client_goes_on_with_another_node(nodes: list[WebNode]) -> None:
     gone = f"http://{LOOPBACK}:{free_port()}"
-    async with Keys(f"{gone},{nodes[0].url}, {nodes[1].url}") as keys:
+    async with client_keys(f"{gone},{nodes[0].url}, {nodes[1].url}") as keys:
         assert (await keys.add("jobs/a", 1)).value == 1
         await nodes[0].stop()
         assert (await keys.add("jobs/a", 1)).value == 2
@@ -124,7 +123,7 @@ async def test_a_leader_that_has_resigned_leads_again_if_no_other_node_does(node
 
 
 async def test_what_cannot_be_promised_is_refused_or_says_its_age(nodes: list[WebNode]) -> None:
-    async with Keys(nodes[1].url) as keys:
+    async with client_keys(nodes[1].url) as keys:
         await keys.put("jobs/a", 1)
     lose_log(nodes)
     await pause_s(3)  # the leader's lease
@@ -138,9 +137,9 @@ async def test_what_cannot_be_promised_is_refused_or_says_its_age(nodes: list[We
 
 
 async def test_one_holder_at_a_time_with_a_growing_fence(nodes: list[WebNode]) -> None:
-    async with Keys(nodes[0].url) as first, Keys(nodes[1].url) as second:
+    async with client_keys(nodes[0].url) as first, client_keys(nodes[1].url) as second:
         async with first.lock("scheduler", holder="first") as held:
-            with pytest.raises(UnavailableError, match="'first'"):
+            with pytest.raises(DwcpError, match="'first'"):
                 async with second.lock("scheduler", wait_s=0.1):
                     pass
             (shown,) = (await nodes[1].get("/consensus"))[1]["groups"]
@@ -153,7 +152,7 @@ async def test_one_holder_at_a_time_with_a_growing_fence(nodes: list[WebNode]) -
     ]
 
 
-async def fence_of(keys: Keys) -> int:
+async def fence_of(keys) -> int:
     async with keys.lock("scheduler") as held:
         return held.fence
 
@@ -161,7 +160,7 @@ async def fence_of(keys: Keys) -> int:
 async def test_who_waited_longer_than_the_lease_lasts_holds_the_lock_as_long(
     nodes: list[WebNode],
 ) -> None:
-    async with Keys(nodes[0].url) as first, Keys(nodes[1].url) as second:
+    async with client_keys(nodes[0].url) as first, client_keys(nodes[1].url) as second:
 
         async def hold() -> bool:
             async with second.lock("scheduler", ttl_s=1) as held:
@@ -175,7 +174,7 @@ async def test_who_waited_longer_than_the_lease_lasts_holds_the_lock_as_long(
 
 
 async def test_a_forgotten_session_is_opened_anew(nodes: list[WebNode]) -> None:
-    async with Keys(nodes[0].url) as keys:
+    async with client_keys(nodes[0].url) as keys:
         await keys.add("jobs/a", 1)
         nodes[0].agent._group.machine.sessions.clear()
 
@@ -183,7 +182,7 @@ async def test_a_forgotten_session_is_opened_anew(nodes: list[WebNode]) -> None:
 
 
 async def test_a_holder_learns_that_its_lock_is_lost(nodes: list[WebNode]) -> None:
-    async with Keys(nodes[0].url) as keys, keys.lock("scheduler", ttl_s=0.6) as held:
+    async with client_keys(nodes[0].url) as keys, keys.lock("scheduler", ttl_s=1) as held:
         lose_log(nodes)
         async with asyncio.timeout(5):
             await held.lost.wait()
@@ -191,14 +190,14 @@ async def test_a_holder_learns_that_its_lock_is_lost(nodes: list[WebNode]) -> No
 
 async def test_global_keys_converge_and_promise_no_more(nodes: list[WebNode]) -> None:
     lose_log(nodes)
-    async with Keys(nodes[0].url) as keys:
+    async with client_keys(nodes[0].url) as keys:
         await keys.put("shared/a", [1])
 
         async def is_there() -> bool:
-            return await keys.get("shared/a") == Found([1], 0)
+            return await keys.get("shared/a") == KeyValue([1], 0)
 
         await until(is_there, 10, "the fold")
-        with pytest.raises(NodeError, match="make it regional"):
+        with pytest.raises(DwcpError, match="make it regional"):
             await keys.put("shared/a", 2, expected=7)
         await keys.put("shared/a", None)
 

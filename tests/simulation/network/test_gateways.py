@@ -2,6 +2,8 @@
 
 import asyncio
 import dataclasses
+from functools import partial
+from types import SimpleNamespace
 from urllib.parse import quote
 
 import pytest
@@ -10,10 +12,11 @@ from aiohttp.test_utils import TestServer
 from dwcp_client import Client, DwcpError
 
 from dwcp.client.http import NodeAccess, get_json, get_lines, post_json
-from dwcp.client.keys import Keys
+from dwcp.client.keys import key_commands
+from dwcp.client.shared import KeyCommands
 from dwcp.client.writes import write_changes
 from schemas.consensus_errors import AnswerLostError, UnavailableError
-from schemas.errors import InvalidChangeError, NodeError
+from schemas.errors import NodeError
 from tests.harness.web_node import put
 
 FOREIGN_BODIES = [
@@ -78,9 +81,18 @@ async def client(gateway):
 
 
 @pytest.fixture
-async def keys(gateway):
-    async with Keys(gateway.url, timeout_s=0.2) as keys:
-        yield keys
+def keys(gateway):
+    """Each call has a connection of its own, as a command does."""
+
+    async def call(method, *arguments):
+        async with key_commands(gateway.url, NodeAccess(), retry_s=0.2) as commands:
+            return await method(commands, *arguments)
+
+    return SimpleNamespace(
+        get=partial(call, KeyCommands.get),
+        add=partial(call, KeyCommands.add),
+        put=partial(call, partial(KeyCommands.put, expected=None)),
+    )
 
 
 async def listed(lines):
@@ -214,14 +226,14 @@ async def test_a_normalised_path_hides_no_entity_and_writes_no_key(gateway, clie
 
 
 @pytest.mark.parametrize("options", [{"holder": None}, {"ttl_s": 0}, {"ttl_s": float("nan")}])
-async def test_a_lock_needs_a_holder_and_a_lease(keys, options):
-    with pytest.raises(InvalidChangeError, match=next(iter(options))):
-        async with asyncio.timeout(5), keys.lock("scheduler", **options):
+async def test_a_lock_needs_a_holder_and_a_lease(client, options):
+    with pytest.raises(DwcpError, match=next(iter(options))):
+        async with asyncio.timeout(5), client.keys.lock("scheduler", **options):
             pass
 
 
-async def test_a_lifetime_below_a_millisecond_ends(keys):
-    await keys.put("jobs/a", 1, ttl_s=0.0004)
+async def test_a_lifetime_below_a_millisecond_ends(client):
+    await client.keys.put("jobs/a", 1, ttl_s=0.0004)
     await asyncio.sleep(2)
 
-    assert (await keys.get("jobs/a")).value is None
+    assert (await client.keys.get("jobs/a")).value is None

@@ -8,8 +8,6 @@ import aiohttp
 import pytest
 from dwcp_client import Client, DwcpError
 
-from dwcp.client.keys import Keys
-from schemas.consensus_errors import UnavailableError
 from streams import topics
 from streams.consensus.io.lock_turns import ABSENCE_S, FRESH_S, HOLD_S_MAX
 from streams.web.server.bounds import WebLimits
@@ -41,9 +39,9 @@ class Contenders:
         return self.turns
 
     async def _contend(self, name, url, rounds, work_s, options):
-        async with Keys(url) if name == "command" else Client(url) as client:
+        async with Client(url) as client:
             for _ in range(rounds):
-                async with getattr(client, "keys", client).lock("a", **options) as lock:
+                async with client.keys.lock("a", **options) as lock:
                     self.turns.append(name)
                     self.holders += 1
                     await asyncio.sleep(work_s)
@@ -75,10 +73,10 @@ async def test_a_waiter_that_left_while_no_leader_was_known_gets_no_lock(nodes, 
 
 @pytest.mark.long
 async def test_workers_take_turns(contenders):
-    for name in ("a", "command", "c"):
+    for name in ("a", "b", "c"):
         await contenders.arrive(name, rounds=9, work_s=0.2)
 
-    assert await contenders.finished() == ["a", "command", "c"] * 9
+    assert await contenders.finished() == ["a", "b", "c"] * 9
 
 
 @pytest.mark.long_except("5-0")
@@ -205,11 +203,8 @@ async def test_a_wait_that_ends_names_the_holder_and_the_timeout(nodes, wait_s):
         with pytest.raises(DwcpError) as refused:
             async with client.keys.lock("a", wait_s=wait_s):
                 pass
-        with pytest.raises(UnavailableError) as refused_command:
-            async with Keys(nodes[1].url).lock("a", wait_s=wait_s):
-                pass
 
-    assert str(refused.value) == str(refused_command.value) == message
+    assert str(refused.value) == message
     assert (refused.value.reason, refused.value.details["version"]) == ("Conflict", lock.fence)
 
 

@@ -6,8 +6,7 @@ from dwcp_client import Client, DwcpError
 from connectors.urls import named_path
 from dwcp.client import resources
 from dwcp.client.http import NodeAccess, get_json
-from dwcp.client.keys import Keys
-from schemas.errors import InvalidChangeError, NodeError
+from tests.harness.client_keys import client_keys
 from tests.harness.web_node import put
 
 NAMES = [
@@ -36,7 +35,7 @@ async def test_each_id_names_its_own_entity_at_both_nodes(two_nodes):
 async def test_each_key_names_its_own_value_at_leader_and_follower(nodes, space):
     keys = [f"{space}/{name}" for name in NAMES]
     for node in nodes:
-        async with Keys(node.url) as client:
+        async with client_keys(node.url) as client:
             for key in keys:
                 await client.put(key, [key, node.url])
             await node.write(put("folded", {}))
@@ -46,8 +45,8 @@ async def test_each_key_names_its_own_value_at_leader_and_follower(nodes, space)
 
 async def test_locks_whose_names_differ_only_by_dots_are_two(nodes):
     async with (
-        Keys(nodes[1].url) as one,
-        Keys(nodes[1].url) as other,
+        client_keys(nodes[1].url) as one,
+        client_keys(nodes[1].url) as other,
         one.lock("locks/b"),
         other.lock("locks/a/../b", wait_s=1) as lock,
     ):
@@ -56,14 +55,14 @@ async def test_locks_whose_names_differ_only_by_dots_are_two(nodes):
 
 @pytest.mark.parametrize("key", ["/a", "..", "a/"])
 async def test_a_key_without_a_key_space_is_refused_as_it_was_given(nodes, key):
-    async with Keys(nodes[1].url) as client:
-        with pytest.raises(NodeError, match=f"key = '{key}': write KEY-SPACE/NAME"):
+    async with client_keys(nodes[1].url) as client:
+        with pytest.raises(DwcpError, match=f"key = '{key}': write KEY-SPACE/NAME"):
             await client.put(key, 1)
 
 
 async def test_a_name_that_is_no_unicode_is_refused(node):
-    async with Keys(node.url) as keys, Client(node.url) as client:
-        with pytest.raises(InvalidChangeError, match="give valid Unicode"):
+    async with client_keys(node.url) as keys, Client(node.url) as client:
+        with pytest.raises(DwcpError, match="give valid Unicode"):
             await keys.get("a/\udcff")
         with pytest.raises(DwcpError, match="give valid Unicode"):
             await client.get("\udcff")

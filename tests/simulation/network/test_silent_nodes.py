@@ -12,7 +12,6 @@ from aiohttp import web
 from dwcp_client import Client, DwcpError
 
 from dwcp.client.http import get_lines
-from dwcp.client.keys import Keys
 from schemas.errors import NodeError
 from streams.state.live.source import PublishersReport
 from tests.harness.simulated.nodes.kafka import Outage
@@ -234,10 +233,8 @@ async def test_leases_outlast_17_s_without_kafka_and_ask_no_more_often(region, d
         assert not [lock.key for lock in locks if lock.lost.is_set()]
 
 
-@pytest.mark.parametrize("is_command", [False, True])
-async def test_a_lost_lock_is_released_only_once_its_holder_has_left(region, dwcp, is_command):
-    keys = Keys(region.node.url) if is_command else dwcp.keys
-    async with keys.lock("a") as lock:
+async def test_a_lost_lock_is_released_only_once_its_holder_has_left(region, dwcp):
+    async with dwcp.keys.lock("a") as lock:
         region.kafka.outage = Outage.SILENT
         await asyncio.wait_for(lock.lost.wait(), 20.01)
         region.kafka.outage = None

@@ -22,10 +22,11 @@ import click
 from connectors.embedded.host import LOOPBACK, free_port
 from connectors.embedded.jars import KAFKA_VERSION
 from dwcp.cli.output import console, emit_json, json_option
-from dwcp.client.keys import ConflictError, Found, Keys
+from dwcp.client.http import NodeAccess
+from dwcp.client.keys import key_commands
+from dwcp.client.shared import ClientError, KeyCommands, KeyValue
 from dwcp.demo.cluster import DemoRegion
 from dwcp.demo.node import NodeProcess
-from schemas.consensus_errors import AnswerLostError, UnavailableError
 from schemas.errors import NodeError
 from streams.consensus.machine import Answer, Command
 from tests.harness.faults import signals
@@ -110,12 +111,12 @@ class Client:
 
     async def run(self, stop: asyncio.Event) -> None:
         """Go on until `stop`."""
-        async with Keys(self._urls) as keys:
+        async with key_commands(self._urls, NodeAccess()) as keys:
             while not stop.is_set():
                 period = int(time.monotonic() / KEYS_S)
                 await self._act(keys, f"{self.scope}/{period}-{self._dice.choice('ab')}")
 
-    async def _act(self, keys: Keys, key: str) -> None:
+    async def _act(self, keys: KeyCommands, key: str) -> None:
         command = self._drawn(key)
         called_s, answered_s = time.monotonic(), NEVER
         answer: Answer | None = None
@@ -123,13 +124,16 @@ class Client:
             found = await _ask(keys, command)
             value = None if found.value is None else str(found.value)
             answer, answered_s = Answer("", found.version, value), time.monotonic()
-        except ConflictError as error:
-            answer, answered_s = Answer("Conflict", error.version), time.monotonic()
-        except UnavailableError:
-            self.refused += 1
-            return
-        except AnswerLostError:
-            self._seen.pop(key, None)
+        except ClientError as error:
+            if error.reason == "Conflict":
+                answer, answered_s = Answer("Conflict", error.details["version"]), time.monotonic()
+            elif error.is_outcome_unknown:
+                self._seen.pop(key, None)
+            elif error.reason == "Unreachable" or error.status in (429, 503):
+                self.refused += 1
+                return
+            else:
+                raise
         if answer is not None:
             self._seen[key] = answer.version
         self.history.append(Operation(called_s, answered_s, command, answer))
@@ -150,7 +154,7 @@ class Client:
         )
 
 
-async def _ask(keys: Keys, command: Command) -> Found:
+async def _ask(keys: KeyCommands, command: Command) -> KeyValue:
     if command.operation == "get":
         return await keys.get(command.key)
     if command.operation == "add":

@@ -76,9 +76,6 @@ def test_each_name_is_reported_as_a_file_or_as_a_package(tmp_path):
 @pytest.mark.parametrize(
     "words",
     [
-        ["-c", "import schemas, dwcp.client.http"],
-        ["-c", "import dwcp.client.keys"],
-        ["-c", "import dwcp.client.moves"],
         ["-c", "import dwcp.demo.cluster"],
         ["-c", "import dwcp.testing; dwcp.testing.Regions('.')"],
         ["-c", "import connectors.log"],
@@ -101,7 +98,6 @@ def test_each_entry_names_the_file(tmp_path, words):
     ("name", "words"),
     [
         ("transport", ["-m", "dwcp", "status"]),
-        ("streams", ["-c", "import dwcp.client.moves"]),
     ],
 )
 def test_a_package_that_few_entries_need_is_named_by_those(tmp_path, name, words):
@@ -119,7 +115,7 @@ def test_a_package_that_few_entries_need_is_named_by_those(tmp_path, name, words
         ("schemas.py", ["-m", "dwcp", "--version"]),
         ("schemas.py", ["-c", "import dwcp.testing, schemas"]),  # pytest loads it in every run
         ("transport.py", ["-c", "import dwcp.cli, transport"]),
-        ("streams.py", ["-c", "import connectors.producer, dwcp.client.http"]),
+        ("streams.py", ["-c", "import connectors.producer"]),
         ("streams.py", ["-c", "import dwcp.demo.view"]),  # for `dwcp place`
         ("schemas/order.avsc", ["-c", "import dwcp.cli"]),
     ],

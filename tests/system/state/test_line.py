@@ -10,13 +10,13 @@ import pytest
 from dwcp_client import Client
 
 from dwcp.client.http import get_json, post_json
-from dwcp.client.keys import Keys
 from dwcp.config.encryption import add_master_key
 from streams import topics
 from streams.state.records.previews import PREVIEW_OFFSET
 from streams.state.records.replication import read_origin
 from tests.harness.asking import eventually, shown, until_document
 from tests.harness.cli import dwcp
+from tests.harness.client_keys import client_keys
 from tests.harness.faults.proxy import FaultyLink
 from tests.harness.faults.schedule import Strike
 from tests.harness.regions import running_regions
@@ -90,7 +90,7 @@ async def test_a_chain_of_mirrors_and_the_logs_reach_the_far_end(line):
     kafka = StockKafka(a.broker.bootstrap)
     kafka.create("orders")
     kafka.write("orders", [b"first"])
-    async with Keys(a.url) as keys:
+    async with client_keys(a.url) as keys:
         await keys.put("jobs/leader", "a")
     for target, source, topic in ((b, "a", "orders"), (c, "b", "a.orders"), (c, "a", topics.LOG)):
         await post_json(target.url, "/mirror", {"from": source, "topic": topic})

@@ -1,13 +1,15 @@
 """While regions are cut off from each other, each key-space keeps the promise of its scope."""
 
+from dwcp_client import KeyValue
+
 from connectors.kafka.log import KafkaLog
 from dwcp.client.http import post_json
-from dwcp.client.keys import Found, Keys
 from dwcp.demo.cluster import DemoCluster
 from schemas.errors import LogUnavailableError
 from streams.consensus.io.topic import replay_all
 from streams.topics import LOG, LOG_SNAPSHOTS
 from tests.harness.asking import eventually
+from tests.harness.client_keys import client_keys
 
 
 async def test_regional_keys_go_on_and_global_ones_converge_after_a_cut(
@@ -15,7 +17,10 @@ async def test_regional_keys_go_on_and_global_ones_converge_after_a_cut(
 ) -> None:
     cluster.cut("east")
     try:
-        async with Keys(cluster.urls["east"]) as east, Keys(cluster.urls["west"]) as west:
+        async with (
+            client_keys(cluster.urls["east"]) as east,
+            client_keys(cluster.urls["west"]) as west,
+        ):
             for keys in (east, west):
                 assert (await keys.add("jobs/count", 1)).value == 1  # each region has its own
                 async with keys.lock("scheduler") as lock:
@@ -28,7 +33,7 @@ async def test_regional_keys_go_on_and_global_ones_converge_after_a_cut(
 
             async def is_equal() -> bool:
                 found = [[await keys.get(f"shared/{k}") for k in "abc"] for keys in (east, west)]
-                return found == [[Found("east", 0), Found("west", 0), Found(2, 0)]] * 2
+                return found == [[KeyValue("east", 0), KeyValue("west", 0), KeyValue(2, 0)]] * 2
 
             await eventually(is_equal, "both regions to know all", refusals=())
     finally:

@@ -16,11 +16,9 @@ import click
 import pytest
 from click.testing import CliRunner
 from dwcp_client import Client, DwcpError
-from dwcp_client.keys import Keys as ClientKeys
+from dwcp_client.keys import Keys
 
 from dwcp.cli import main
-from dwcp.client.http import NodeAccess
-from dwcp.client.keys import Keys
 from dwcp.testing import Regions
 from tests.harness.repository import ROOT
 from tests.harness.stock import StockKafka
@@ -213,10 +211,9 @@ CALLS = {
         "scan": lambda keys, _: first(keys.scan("jobs/")),
         "renew": renew,
         "lock": wait_for_lock,
+        "leader": lambda keys, _: keys.leader("busy"),
     },
 }
-CALLS[ClientKeys] = CALLS[Keys] | {"leader": lambda keys, _: keys.leader("busy")}
-CALLS[Keys]["rows"] = lambda keys, _: keys.rows("jobs/")
 
 
 def commands_with_url(command=main, words=()):
@@ -343,11 +340,8 @@ def run_command(case, places, methods):
 
 
 async def run_calls(url, address, methods):
-    async with (
-        Client(url, **TOKENS, timeout_s=WAIT_S) as client,
-        Keys(url, NodeAccess(**TOKENS)) as keys,
-    ):
-        for caller in (client, client.keys, keys):
+    async with Client(url, **TOKENS, timeout_s=WAIT_S) as client:
+        for caller in (client, client.keys):
             for name, call in CALLS[type(caller)].items():
                 methods.clear()
                 await until(partial(succeeds, call, caller, address), WAIT_S, name)

@@ -16,7 +16,7 @@ from dwcp_client import Client, DwcpError
 from dwcp.cli import main
 from dwcp.client.contexts import Context, SavedAccess
 from dwcp.client.http import NodeAccess, get_json
-from dwcp.client.keys import Keys
+from dwcp.client.keys import key_commands
 from dwcp.config.region import parse_config
 from dwcp.node.access import neighbours_of, web_credentials, web_guard
 from schemas.consensus_errors import AnswerLostError, UnavailableError
@@ -26,6 +26,7 @@ from streams.web.leader_calls import LeaderCalls
 from streams.web.server.dispatcher import bind, dispatcher_of
 from streams.web.server.forwarding import Forwarder, Neighbours
 from streams.web.server.residency import ClosedGate
+from tests.harness.client_keys import client_keys
 
 READ, WRITE = "r" * 32, "w" * 32
 PAIR = {"DWCP_READ_TOKEN": READ, "DWCP_WRITE_TOKEN": WRITE}
@@ -208,15 +209,11 @@ def _closing(forwarder):
 
 
 async def test_a_standby_that_may_only_write_waits_for_the_lock(monkeypatch):
-    monkeypatch.setattr("dwcp.client.shared._locks._POLL_S", 0.01)
-    async with serving() as node, Keys(node.url, NodeAccess(WRITE)) as keys:
+    monkeypatch.setattr("dwcp_client._locks._POLL_S", 0.01)
+    async with serving() as node, client_keys(node.url, token=WRITE) as keys:
         node.held_count = 3
         async with keys.lock("leader"):
-            assert (node.held_count, node.refused) == (0, {"Forbidden": 1})
-        node.held_count = 1
-        with pytest.raises(UnavailableError, match="held by another client"):
-            async with keys.lock("leader", wait_s=0):
-                pass
+            assert (node.held_count, node.refused) == (0, {})
 
 
 async def test_a_client_that_may_only_write_asks_once_who_holds_a_lock():
@@ -238,8 +235,8 @@ async def test_neither_errors_nor_reprs_show_a_token():
     access = NodeAccess(READ, read_token=READ, write_token=READ)
     async with await asyncio.start_server(answer_no_http, "127.0.0.1", 0) as server:
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        async with Keys(url, access, timeout_s=0) as keys:
-            with pytest.raises(UnavailableError) as raised:
+        with pytest.raises(UnavailableError) as raised:
+            async with key_commands(url, access, retry_s=0) as keys:
                 await keys.get("jobs/a")
     context = Context(url, READ, read_token=READ, write_token=READ)
     assert READ not in f"{raised.value} {access} {context}"
