@@ -58,7 +58,7 @@ KEYS_TOPIC: Final = "dwcp.keys"
 DESTROYED: Final = b"destroyed"
 LOOK_S: Final = 5.0  # between looks for other regions' keys
 # Followed by the encrypted subject, in place of a key's id. It reaches keys that the topics have
-# lost, whose ids the eraser may not know. Older releases take it for the erasure of an unknown key.
+# lost, whose ids the eraser may not know.
 _ERASED_SUBJECT: Final = "subject/"
 _LOSS_NOTICED_S: Final = 30.0  # such a record may be read before the loss is noticed
 _RANDOM_ID_BYTES: Final = 8

@@ -216,7 +216,7 @@ class SharedTransactions:
         await (await self._log.open_shared_writer(name, self._partitions)).close()
 
     async def _end_abandoned(self, partition: int) -> None:
-        """Abort a shared transaction of any release that holds up a partition's readers."""
+        """Abort a shared transaction that holds up a partition's readers."""
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + EXPIRED_S
         retries = Retries(

@@ -1,6 +1,6 @@
 """Asks the background process of `dwcp up` to kill regions and to restart them.
 
-`found` is what `dwcp.local.find_local` returns. A process of an older release has no `control`.
+`found` is what `dwcp.local.find_local` returns.
 """
 
 import asyncio
@@ -28,16 +28,12 @@ async def kill_regions(found: dict[str, Any] | None, names: Sequence[str]) -> No
     for name in names:
         if name not in known:
             raise ConfigError("--kill", name, f"regions of `dwcp up`: {', '.join(known)}")
-    if "control" not in found:
-        raise NodeError("an older release started these regions: `dwcp down`, then start them anew")
     for name in names:
         await post_json(found["control"], _PATH, {"region": name, "is_killed": True})
 
 
 async def killed_regions(found: dict[str, Any]) -> list[str]:
     """Return the regions that are down, or still restarting."""
-    if "control" not in found:
-        return []
     rows = (await get_json(found["control"], _PATH))["regions"]
     return [row["region"] for row in rows if row["state"] != RegionState.RUNNING]
 

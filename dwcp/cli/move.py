@@ -68,10 +68,10 @@ def move(path: str, url: str, access: NodeAccess, *, as_json: bool, **fields: An
         bar = progress.add_task(visible(path), total=None, left="")
 
         def show(found: dict[str, Any]) -> None:
-            phase = None if found["state"] == QUEUED else found.get("phase")
+            phase = None if found["state"] == QUEUED else found["phase"]
             text = f"{path}: {found['reason'] or phase or found['state']}"
             total = found["size_bytes"] or None
-            seconds = found.get("remaining_s")
+            seconds = found["remaining_s"]
             left = "" if seconds is None else f"{timedelta(seconds=round(seconds))} left"
             progress.update(
                 bar,
@@ -86,16 +86,16 @@ def move(path: str, url: str, access: NodeAccess, *, as_json: bool, **fields: An
         emit_json(found)
         return
     console.print(_result(found))
-    for warning in found.get("warnings", ()):
+    for warning in found["warnings"]:
         progress_console.print(f"Warning: {warning}", style="yellow")
 
 
 def _result(move: dict[str, Any]) -> str:
     size = f"{move['size_bytes']:,} bytes"
-    if move.get("dry_run"):
+    if move["dry_run"]:
         size += "" if move["phase"] else ", holes included"
         verdict = f"{move['path']} can move to {move['to']}: about {size}. Nothing was changed."
-        if move.get("transfer_s") is None:
+        if move["transfer_s"] is None:
             return verdict
         duration = timedelta(seconds=round(move["transfer_s"]))
         return f"{verdict}\nThe link needs about {duration} for that, before any savings."
@@ -107,6 +107,6 @@ def _result(move: dict[str, Any]) -> str:
     ]
     if move["sha256"]:
         lines.append(f"sha256 {move['sha256']}")
-    if move.get("pause_s") is not None:
+    if move["pause_s"] is not None:
         lines.append(f"The guest was paused for {move['pause_s']:.2f} s")
     return "\n".join(lines)

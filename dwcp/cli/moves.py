@@ -111,10 +111,10 @@ def show_moves(rows: Sequence[Move]) -> None:
     for name in ("copied", "sent", "time left"):
         table.add_column(name, justify="right")
     for move in rows:
-        state = "in doubt" if move.get("is_in_doubt") else move["state"]
-        colour = "red" if move.get("is_in_doubt") else _COLOURS.get(state, "")
-        detail = "dry run" if move.get("dry_run") else move.get("phase")
-        left_s = move.get("remaining_s")
+        state = "in doubt" if move["is_in_doubt"] else move["state"]
+        colour = "red" if move["is_in_doubt"] else _COLOURS.get(state, "")
+        detail = "dry run" if move["dry_run"] else move["phase"]
+        left_s = move["remaining_s"]
         table.add_row(
             move["id"],
             f"{move['source_node']}: {move['path']}" if "source_node" in move else move["path"],
@@ -126,7 +126,7 @@ def show_moves(rows: Sequence[Move]) -> None:
         )
     console.print(table)
     for move in rows:
-        for text in filter(None, (move["reason"], *move.get("warnings", ()))):
+        for text in filter(None, (move["reason"], *move["warnings"])):
             console.print(visible(f"  {move['id']}: {text}"), style="yellow")
 
 
@@ -134,8 +134,6 @@ def _region_moves(url: str, access: NodeAccess) -> dict[str, Any]:
     answer = asyncio.run(get_json(url, "/moves?scope=region", access))
     if answer.get("module_off"):
         raise NodeError(f"{url} only mirrors: ask a node of `dwcp start`")
-    if "nodes" not in answer:
-        raise NodeError(f"{url} knows only its own moves: upgrade it, or ask an upgraded node")
     return answer
 
 

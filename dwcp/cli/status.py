@@ -18,7 +18,6 @@ from dwcp.cli.moves import show_moves
 from dwcp.cli.output import FAILED, check_option, console, emit_json, json_option, report_silent
 from dwcp.cli.table import figure
 from dwcp.client.http import NodeAccess, get_from_all
-from dwcp.node.health.older_nodes import verdict_in
 from streams.monitoring.causes import first_causes
 from streams.monitoring.health import OK, health_of
 from streams.monitoring.outages import Briefing, Fact, briefing
@@ -60,7 +59,7 @@ def status(urls: tuple[str, ...], access: NodeAccess, *, check: bool, as_json: b
     else:
         _show(nodes)
     report_silent(silent)
-    if check and any(verdict_in(node)["health"] != OK for node in nodes):
+    if check and any(node["health"] != OK for node in nodes):
         raise SystemExit(FAILED)
 
 
@@ -86,17 +85,16 @@ def _show(nodes: list[dict[str, Any]]) -> None:
 
 
 def _show_verdict(node: dict[str, Any]) -> None:
-    verdict = verdict_in(node)
-    outages = {outage["problem"]: outage for outage in verdict.get("outages", ())}
-    causes = first_causes(verdict["problems"])
+    outages = {outage["problem"]: outage for outage in node["outages"]}
+    causes = first_causes(node["problems"])
     silent = [outage["region"] for outage in outages.values()]
-    takeovers = [taken for taken in verdict.get("takeovers", ()) if taken["home"] not in silent]
+    takeovers = [taken for taken in node["takeovers"] if taken["home"] not in silent]
     briefed = {*outages, *(name for taken in takeovers for name in problem_ids(taken))}
     others = [row for row in causes if row.get("id") not in briefed]
-    health = _VERDICTS.get(verdict["health"], styled("needs attention", "red"))
+    health = _VERDICTS.get(node["health"], styled("needs attention", "red"))
     if outages and health_of(row["severity"] for row in others) == OK:
         health = styled(f"no answer from {', '.join(silent)}", "red")
-    elif verdict["health"] == OK and any(row["kind"] == ProblemKind.FAILED_OVER for row in causes):
+    elif node["health"] == OK and any(row["kind"] == ProblemKind.FAILED_OVER for row in causes):
         health = styled("a failover is in force", "yellow")
     name = styled(f"{node['region']} · {node['node']}", "bold")
     console.print(name, f"{node['version']}:", health)

@@ -105,7 +105,7 @@ def add(  # noqa: PLR0913 - one for each option
     if as_json:
         emit_json({**added, "status": row})
     if row is not None:
-        _show_loaded(row, shown_warnings=added.get("warnings", ()))
+        _show_loaded(row, shown_warnings=added["warnings"])
     if row is not None and _has_failed(row):
         raise SystemExit(FAILED)
 
@@ -219,7 +219,7 @@ def _show_added(added: Mapping[str, Any]) -> None:
         console.print(f"its envelope was {previous['envelope']}, so the topic {verb} read again")
     if previous and previous["read_only"] and not added["read_only"]:
         console.print(f"it was read-only, and the topic {verb} loaded from now on")
-    for warning in added.get("warnings", ()):
+    for warning in added["warnings"]:
         console.print(warning, style="yellow")
 
 
@@ -258,7 +258,7 @@ def _progress_in(bar: Progress) -> Callable[[TableRow], None]:
 def _has_failed(row: TableRow) -> bool:
     """A table that can read some of its records only warns of the others."""
     is_working = row["state"] in (TableState.UP, TableState.TROUBLE) and not obstacles(row)
-    return not is_working or row.get("is_unreadable", False)
+    return not is_working or row["is_unreadable"]
 
 
 def _show_loaded(row: TableRow, shown_warnings: Collection[str]) -> None:
@@ -268,7 +268,7 @@ def _show_loaded(row: TableRow, shown_warnings: Collection[str]) -> None:
         text = "1 record became a dead letter" if count == 1 else None
         text = text or f"{count:,} records became dead letters"
         console.print(f"{text}: see `dwcp deadletter list`", style="red")
-    if row.get("is_unreadable"):
+    if row["is_unreadable"]:
         console.print(f"no record of {row['topic']} can be read", style="red")
     _show_skipped(row)
     _show_troubles([trouble for trouble in row["troubles"] if trouble not in shown_warnings])
@@ -277,9 +277,9 @@ def _show_loaded(row: TableRow, shown_warnings: Collection[str]) -> None:
 
 
 def _show_skipped(row: Mapping[str, Any], subject: str = "") -> None:
-    if row.get("open_letters") and row["letter_cause"]:
+    if row["open_letters"] and row["letter_cause"]:
         console.print(f"{subject}in a dead letter, {row['letter_cause']}", style="red")
-    if count := row.get("echoes"):
+    if count := row["echoes"]:
         records = f"{count:,} record{'s' * (count != 1)}"
         console.print(
             f"{subject}{records} skipped as copied from {row['output']}: "
@@ -300,7 +300,7 @@ def _show_rows(rows: list[dict[str, Any]]) -> None:
             _input_of(row),
             figure(row["rows"]),
             "-" if row["read_only"] or row["is_loading"] is False else figure(row["lag"]),
-            figure(row.get("open_letters", row["dead_letters"])),
+            figure(row["open_letters"]),
         )
     console.print(listing)
     for row in rows:

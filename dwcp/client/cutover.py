@@ -15,7 +15,7 @@ from dwcp.client.stranded import DRY_RUN, Json, Post
 from dwcp.client.tables import TableChecks
 from dwcp.client.topic_settings import preview_settings, restore_settings, warn_of_unplanned
 from schemas.errors import ConfigError, NodeError
-from streams.mirror.cutover.answers import StepAnswer, TableProof, read_promotion, read_reversal
+from streams.mirror.cutover.answers import PROMOTION, REVERSAL, StepAnswer, TableProof
 from streams.mirror.cutover.plan import (
     AFTER_PROMOTION,
     UNDOING,
@@ -211,7 +211,7 @@ class Cutover:
         for topics in _portions(plan.unreversed, REVERSED_AT_ONCE):
             force = all(plan.accepts(name, Cause.RECORDS_SKIPPED) for name in topics)
             order = self._order(topics) | {"force": force}
-            answer = read_reversal(await self._target("/mirror/reverse", order))
+            answer = REVERSAL.validate_python(await self._target("/mirror/reverse", order))
             problems += [] if answer["reversed"] else answer["problems"]
             warn_of_unplanned(self.report, answer, topics)
         for name in plan.overrun:
@@ -230,7 +230,7 @@ class Cutover:
     async def _drain(self) -> list[str]:
         await self._reach(Step.DRAIN)
         answer = await self._target("/mirror/promote" + DRY_RUN, self._order(self._plan.topics))
-        return read_promotion(answer)["problems"]
+        return PROMOTION.validate_python(answer)["problems"]
 
     async def _reconcile(self) -> list[str]:
         await self._record.confirm(self._plan)
@@ -272,7 +272,7 @@ class Cutover:
         await self._reach(Step.PROMOTE)
         await self._record.confirm(self._plan, HandoverAction.HAND_OVER)
         path = "/mirror/promote" + self._unless_aborted()
-        answer = read_promotion(await self._target(path, self._order(self._plan.topics)))
+        answer = PROMOTION.validate_python(await self._target(path, self._order(self._plan.topics)))
         if not answer["promoted"]:
             return [*answer["problems"]]
         self.report.promoted = True
@@ -299,7 +299,7 @@ class Cutover:
             await self._enter(Step.REVERSE)
             order = self._order(topics) | {"from": plan.target, "to": plan.source}
             path = "/mirror/reverse" + self._unless_aborted()
-            answer = read_reversal(await self._source(path, order))
+            answer = REVERSAL.validate_python(await self._source(path, order))
             warn_of_unplanned(self.report, answer, {*topics} - {*plan.failback})
             report.unreplicated += answer["unreplicated"]
             refusals += answer["problems"]
@@ -328,7 +328,7 @@ class Cutover:
                 await asyncio.sleep(POLL_S)  # until the region's other nodes have read the result
 
     async def _end_with(self, error: NodeError) -> None:
-        """Note an error for the console. After an abort, undo what an older node allowed."""
+        """Note an error for the console. After an abort, undo what this command did meanwhile."""
         is_aborted = self._record.is_aborted
         # Without the handover no promotion is in flight, so it must not hold up the abort.
         step = Step.DRAIN if is_aborted else self.report.step
@@ -380,7 +380,7 @@ class Cutover:
         return {"from": plan.source, "to": plan.target, "topic": plan.topic, "only": topics}
 
     def _unless_aborted(self) -> str:
-        """Name the cutover in a query string, which nodes of 0.3.0 ignore."""
+        """Name the cutover in a query string."""
         plan = self._plan
         return "?" + urlencode({"cutover": f"{plan.source}/{plan.target}/{plan.topic}"})
 
@@ -406,7 +406,7 @@ class Cutover:
             self.on_step(step, waiting)
         self.report.step, self.report.waiting = step, [*waiting]
         body = self._fields | note | fields
-        query = "?handover=true" if self._record.is_kept else ""  # older nodes refuse a new field
+        query = "?handover=true" if self._record.is_kept else ""
         answer = StepAnswer.model_validate(await self._target("/mirror/cutover" + query, body))
         self.report.warn(answer.warnings)
         if answer.tables is not None or "tables" in fields:

@@ -85,10 +85,9 @@ class StrandedRecords:
             return True
         for partition in needing.values():
             partition.has_registered_schemas = True
-        # An older node ignores the query, but appends nothing for two choices.
         request = Reconciliation(
             home=plan.target,
-            choices=[plan.choice or Choice.SKIP, Choice.KEEP],
+            choices=[plan.choice or Choice.SKIP],
             partitions=[d for d in plan.divergences if d.place in needing],
         )
         on_progress = partial(self._on_progress, "registering schemas")

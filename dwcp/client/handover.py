@@ -32,13 +32,10 @@ class SourceRecord:
         """Find out whether the source can keep a record; returns warnings."""
         if self._source is None or plan.promoted:
             return []
-        if "needs_handover" not in plan.model_fields_set:
-            return [f"{plan.target} runs a release before 0.5.0, so --abort needs it"]
         try:
             await self._tell(plan, HandoverAction.BEGIN, "?dry_run=true")
         except NodeError as error:
-            is_old = error.status in (HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED)
-            if not is_old and (plan.failback or not plan.is_direct):
+            if plan.failback or not plan.is_direct:
                 raise
             return [f"{plan.source} keeps no record, so --abort needs {plan.target}: {error}"]
         self.is_kept = True

@@ -46,8 +46,7 @@ async def move_image(  # noqa: PLR0913 - the released arguments stay
         NodeError: The node refuses, or is silent for two minutes.
     """
     options = MoveOptions(dry_run, slow_down, skip_holes)._asdict()
-    # An older node refuses these names, so it never takes a dry run for a move.
-    fields = order._asdict() | {name: True for name, is_on in options.items() if is_on}
+    fields = order._asdict() | options
     await get_json(url, "/moves", access)  # begin no move that we may not follow
     move = await post_json(url, "/moves", fields, access)
     heard_s = time.monotonic()

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from schemas.errors import ConfigError, NodeError
+from schemas.errors import ConfigError
 from streams.mirror.cutover.plan import Plan
 from streams.mirror.stranded.model import APPENDING, Finding, Place, Reconciliation
 
@@ -49,8 +49,6 @@ async def reconcile_by_topic(
             if own:
                 finding.outcomes = dict.fromkeys(request.choices, finding.outcomes[own])
             findings[finding.place] = finding
-    if any(d.place not in findings for d in request.partitions):
-        raise NodeError(f"stray writes in {plan.target} need release 0.5.0 in {plan.source}")
     return [findings[divergence.place] for divergence in request.partitions]
 
 

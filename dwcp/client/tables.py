@@ -8,10 +8,6 @@ from streams.mirror.cutover.report import Report
 
 FAILURES_MAX: Final = 6  # answers in a row, which outlast an election or a node's restart
 RETRY_S: Final = 10.0
-_OLD_SUMS: Final = (
-    "release 0.5.0 has compared the tables, and it confuses keys or values that begin with a zero "
-    "byte: run `dwcp mirror verify` after the upgrade"
-)
 
 
 class TableChecks:
@@ -50,14 +46,11 @@ class TableChecks:
         self._failures = self._failures + 1 if failed and not has_result else 0
         self.pause_s = RETRY_S if self._failures else 0.0
         self.pending = [*answer.unfinished]
-        can_go_on = "unfinished" in answer.model_fields_set
-        if can_go_on and self._failures < FAILURES_MAX:
+        if self._failures < FAILURES_MAX:
             self.pending += (n for n in failed if self._failures_by_table[n] < FAILURES_MAX)
         elif self._failures > FAILURES_MAX:  # others fail too, so a whole region is at fault
             self.pending = []
         report.warn(self._warnings(report.source))
-        if answer.equal and not can_go_on:
-            report.warn([_OLD_SUMS])
 
     def _warnings(self, standby: str) -> list[str]:
         accept = f"so {standby} is not ready until `dwcp mirror resume` accepts that"

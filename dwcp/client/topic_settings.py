@@ -1,7 +1,6 @@
 """Tells a cutover's report what becomes of the settings of the original topics."""
 
 from collections.abc import Collection
-from http import HTTPStatus
 
 from dwcp.client.stranded import DRY_RUN, Post
 from schemas.errors import NodeError
@@ -15,11 +14,6 @@ async def preview_settings(
     source: Post | None, plan: Plan, report: Report, topic_batches: list[list[str]]
 ) -> None:
     """Add what the last step does to these topics. A failback's are in its plan already."""
-    if plan.unreversed and plan.settings is None:
-        report.notes.append(
-            f"{plan.target} runs a release before 0.5.0, which may copy a shorter retention "
-            "to its topics, and so delete records: upgrade it first"
-        )
     if not plan.reverse or source is None:
         return
     try:
@@ -47,5 +41,4 @@ async def restore_settings(survivor: Post | None, report: Report, topics: list[s
         answer = await survivor("/mirror/settings/undo", {"from": report.target, "topics": topics})
         report.warn(answer["warnings"])
     except NodeError as error:
-        if error.status != HTTPStatus.NOT_FOUND:  # release 0.4.0 overrides nothing
-            report.warn([f"timestamp settings may be overridden in {report.source}: {error}"])
+        report.warn([f"timestamp settings may be overridden in {report.source}: {error}"])

@@ -84,7 +84,6 @@ class Mirror:
         replication_factor: Of topics that we create.
         gate: Says what of this region's topics may go where.
         label: Tells the consumer group what the node's file selects.
-        has_joined: Whether the node is in its region's consumer group, with no outdated member.
     """
 
     def __init__(
@@ -100,7 +99,6 @@ class Mirror:
         self.settings = settings
         self.log = log_
         self.replication_factor = 1
-        self.has_joined = True
         self.membership = membership
         self.homes = Homes(homes)
         self.rules = Rules(rules, settings.always)
@@ -271,7 +269,6 @@ class Mirror:
 
     def assign(self, assignment: Assignment) -> None:
         """Follow a rebalance of the region's consumer group."""
-        self.has_joined = bool(assignment.capabilities)
         self._workload.assign(assignment)
         self._stores.revoke(assignment.confirm)
         for task in self._tasks.values():

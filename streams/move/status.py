@@ -72,17 +72,17 @@ class Move(TypedDict):
     sha256: str
     duration_s: float
     remaining_s: float | None
-    warnings: NotRequired[list[str]]
-    dry_run: NotRequired[bool]
-    slow_down: NotRequired[bool]
-    skip_holes: NotRequired[bool]
-    phase: NotRequired[str | None]
+    warnings: list[str]
+    dry_run: bool
+    slow_down: bool
+    skip_holes: bool
+    phase: str | None
     """Of a guest: check, disks, memory, switchover, handover, arrived; or undo, stayed"""
-    pause_s: NotRequired[float | None]
+    pause_s: float | None
     """How long a guest that has arrived ran nowhere; null if not known"""
-    transfer_s: NotRequired[float | None]
+    transfer_s: float | None
     """Of a dry run: how long the link needs for `size_bytes`; null if it was not measured"""
-    is_in_doubt: NotRequired[bool]
+    is_in_doubt: bool
     """The guest was handed over, and it is not known whether it runs at the target"""
     source_node: NotRequired[str]
     """With `scope=region`: the node that sends it"""

@@ -11,7 +11,6 @@ from connectors.memory import MemoryLog
 from connectors.timing import now_s
 from schemas.errors import LogUnavailableError
 from streams.mirror.groups import stored_homes
-from streams.mirror.groups.home_positions import HomeGroup
 from streams.mirror.groups.homes import Home
 from streams.mirror.offset_sync.movement import QUIET_S
 from streams.mirror.positions import offset_map as offsets
@@ -270,19 +269,6 @@ async def test_a_purged_repartition_topic_moves_exactly(
                 await command(regions, "resume", REPARTITION, at="earliest")
         assert (await move(regions))["exact"]
         assert regions.read(regions.west, tp, regions.west.group_offsets["app"][tp]) == unread
-
-
-async def test_an_older_home_cannot_vouch_for_the_state(regions, monkeypatch):
-    to_json = HomeGroup.to_json
-    newer = ("has_joined", "internal_topics")
-    monkeypatch.setattr(
-        HomeGroup, "to_json", lambda g: {k: v for k, v in to_json(g).items() if k not in newer}
-    )
-    async with standby(regions):
-        assert (await rows(regions))["app"]["state"] == "synced"
-        report = await move(regions)
-        assert (report["moved"], report["exact"]) == (True, False)
-        assert "upgrade east" in report["warnings"][0]
 
 
 @pytest.mark.long

@@ -39,25 +39,12 @@ class OneSchema(Registry):
         return [1] if "/versions?" in path else {"id": number, "version": 1, "schema": "{}"}
 
 
-def as_older_release(node):
-    """Let a node answer as 0.4.0 and 0.5.0 do, which ignore the fields that they do not know."""
-    handlers = node.inspector.queries.handlers
-    answer = handlers["window"]
-    handlers["window"] = lambda peer, query: answer(peer, {k: query[k] for k in ("range", "limit")})
-    handlers.pop("table_sum", None)
-
-
-@pytest.fixture(params=["linked", "direct", "older", "translated", "older translated"])
+@pytest.fixture(params=["linked", "direct", "translated"])
 def loss(mirrors, request):
-    def start_older(region):
-        as_older_release(node := start(region))
-        return node
 
     mirrors.use_registries(OneSchema)
-    if "older" in request.param:
-        start, mirrors.start = mirrors.start, start_older
     loss = Loss(mirrors, is_direct=request.param == "direct")
-    loss.options["schema_ids"] = "translated" in request.param
+    loss.options["schema_ids"] = request.param == "translated"
     return loss
 
 
@@ -88,7 +75,7 @@ DAMAGE = {
 }
 
 
-@pytest.mark.long_except("linked-swapped values", "direct-lost keys", "translated-none", "older*")
+@pytest.mark.long_except("linked-swapped values", "direct-lost keys", "translated-none")
 @pytest.mark.parametrize("damage", DAMAGE)
 async def test_a_failback_and_verify_compare_whole_tables(loss, damage):
     await begin(loss, zip(map(windowed, range(3)), (ONE_GIB, EIGHT_GIB, ONE_GIB), strict=True))
@@ -104,7 +91,7 @@ async def test_a_failback_and_verify_compare_whole_tables(loss, damage):
     assert (result["ok"], result["table_keys"]) == (is_equal, 6 * is_equal)
 
 
-@pytest.mark.long_except("older-0", "older-5", "older translated-0", "older translated-5")
+@pytest.mark.long_except("linked-5", "translated-0")
 @pytest.mark.parametrize("lost", [0, 5])
 async def test_a_group_does_not_skip_records_of_other_keys(loss, lost):
     await begin(loss, [(windowed(number), b"%d" % number) for number in range(10)])
@@ -116,8 +103,8 @@ async def test_a_group_does_not_skip_records_of_other_keys(loss, lost):
     assert ("5 records would be skipped" in json.dumps(report)) == bool(lost)
 
 
-@pytest.mark.long_except("False-older translated", "True-older translated")
-@pytest.mark.parametrize("loss", ["translated", "older translated"], indirect=True)
+@pytest.mark.long_except("True-translated")
+@pytest.mark.parametrize("loss", ["translated"], indirect=True)
 @pytest.mark.parametrize("is_registry_down", [False, True])
 async def test_a_group_returns_to_the_region_that_does_not_translate(
     loss, is_registry_down, monkeypatch
@@ -137,9 +124,8 @@ async def test_a_group_returns_to_the_region_that_does_not_translate(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_older", [False, True])
 @pytest.mark.parametrize(("copied", "state"), [([0, 1, 2, 3], "up"), ([0, 3], "stopped")])
-async def test_a_takeover_stops_at_keys_that_are_missing(regions, is_older, copied, state):
+async def test_a_takeover_stops_at_keys_that_are_missing(regions, copied, state):
     regions.east.set_settings("t", COMPACTED)
     left_by_mirrormaker(regions, "", "", 1)
     regions.west.set_settings(COPY[0], COMPACTED)
@@ -148,22 +134,5 @@ async def test_a_takeover_stops_at_keys_that_are_missing(regions, is_older, copi
         regions.east.append("t", 0, record)
         if number in copied:
             regions.west.append(*COPY, record)
-    if is_older:
-        as_older_release(regions.source)
 
     assert (await regions.mirror(""))["state"] == state
-
-
-@pytest.mark.parametrize("loss", ["linked"], indirect=True)
-async def test_an_older_release_gets_the_hashes_that_it_computes_itself(loss):
-    await loss.begin("", COMPACTED)
-    for number in (1, 2):
-        loss.regions.east.append("t", 0, NewRecord(windowed(number), ONE_GIB, (), 1))
-    ask = partial(loss.regions.target.inspector.queries.ask, "east")
-
-    window = await ask("window", {"range": ["t", 0, 1, 2], "limit": 1})
-    table = await ask("table", {"topic": "t", "partition": 0, "since_ms": -1})
-
-    # As release 0.5.0 answered.
-    assert window["records"] == [[1, "03bea573fa0f657b", "add27b7d759a02bb"]]
-    assert table["sum"] == [1, 6950295690488923221]

@@ -61,12 +61,9 @@ async def test_a_plan_compares_keys_and_registers_nothing(loss):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_older_command", [False, True])
 @pytest.mark.parametrize(("choice", "value"), [("replay", b"lost"), ("skip", None)])
-async def test_appended_records_have_registered_ids(loss, choice, value, is_older_command):
+async def test_appended_records_have_registered_ids(loss, choice, value):
     command = await loss.planned(stranded=choice)
-    if is_older_command:
-        command.report.stranded.partitions[0].needs_schemas = False
 
     await command.run(60)
 

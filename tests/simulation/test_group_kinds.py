@@ -4,7 +4,6 @@ import pytest
 
 from connectors.log import TopicSpec
 from connectors.memory import MemoryGroups, MemoryLog
-from streams.mirror.groups.home_positions import HomeGroup
 from streams.mirror.groups.homes import Home
 from streams.mirror.groups.stored_homes import HOMES
 from streams.mirror.mirror import Mirror
@@ -118,25 +117,6 @@ async def test_a_named_group_that_kafka_hides_is_not_taken_for_missing(
         assert len(questions) == 1  # each is a denial in Kafka's audit log
         assert "DESCRIBE" in (await rows(regions))["secret"]["reason"]
         assert (await judged(regions, is_direct=is_direct))["verdict"] == "at risk"
-
-
-async def test_a_group_without_offsets_is_unknown_if_its_home_does_not_tell_its_type(
-    regions, monkeypatch
-):
-    to_json, older_keys = HomeGroup.to_json, ("has_members", "positions", "error")
-    monkeypatch.setattr(HomeGroup, "to_json", lambda g: {k: to_json(g)[k] for k in older_keys})
-    regions.east.share_topics["queue"] = ("t",)
-    async with syncing(regions, is_direct=False):
-        states = {name: row["state"] for name, row in (await rows(regions)).items()}
-        assert states == {"billing": "synced", "queue": "unknown"}
-
-
-async def test_an_older_peer_is_not_told_of_our_own_group(regions):
-    regions.east.groups_with_members.add("dwcp-east")
-    async with syncing(regions, is_direct=False):
-        query = {"patterns": ["*"], "is_fresh": True, "versions": []}
-        reply = await regions.target.inspector.queries.ask("east", "groups", query)
-        assert [*reply["groups"]] == ["billing"]
 
 
 @pytest.mark.long

@@ -7,10 +7,7 @@ import sys
 import pytest
 
 from connectors.timing import now_s, wall_ms
-from dwcp.client.tables import TableChecks
 from schemas.errors import LogUnavailableError
-from streams.mirror.cutover.answers import TableProof
-from streams.mirror.cutover.report import Report
 from streams.mirror.inspection import table_scans
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.inspection.tables import TablePair
@@ -64,7 +61,6 @@ async def until_promoted(loss):
 @pytest.mark.long
 @pytest.mark.parametrize("loss", ["linked", "direct"], indirect=True)
 async def test_a_right_failback_ends_ready(loss):
-    """Release 0.4.0 passes this too."""
     report = await loss.come_back(30, stranded="replay")
 
     assert report.ok
@@ -195,13 +191,3 @@ async def test_only_an_expiring_key_may_vanish_during_a_comparison(
         outcome = str(error)
 
     assert outcome.endswith(result)
-
-
-@pytest.mark.parametrize("is_older", [False, True])
-def test_equal_sums_of_an_older_release_come_with_a_warning(is_older):
-    answer = TableProof(equal=["t/0"]).model_dump(exclude={"unfinished"} if is_older else None)
-    report = Report.model_construct(source="west", target="east", failback=["t"])
-
-    TableChecks().add(TableProof.model_validate(answer), report)
-
-    assert ["zero byte" in text for text in report.warnings] == [True] * is_older

@@ -5,12 +5,10 @@ import json
 from unittest.mock import AsyncMock
 
 import pytest
-from click.testing import CliRunner
 
 from connectors.log import TopicSpec
-from dwcp.cli import main
 from dwcp.cli.mirror import groups as mirror_groups
-from schemas.errors import InvalidChangeError, NodeError
+from schemas.errors import InvalidChangeError
 from streams import topics
 from streams.mirror.groups.homes import Home
 from streams.mirror.offset_sync import group_sync
@@ -252,12 +250,3 @@ async def test_the_summary_prints_names_as_text(regions, move):
 async def test_bad_selections_are_refused(regions, fields):
     with pytest.raises(InvalidChangeError):
         await regions.ask(regions.target, "/mirror/failover", fields)
-
-
-@pytest.mark.parametrize("word", ["--all", "ware*"])
-def test_an_older_node_is_named_as_the_cause(monkeypatch, word):
-    errors = [NodeError("all = True: known are group, force"), NodeError("it is not carried")]
-    monkeypatch.setattr(mirror_groups, "post_json", AsyncMock(side_effect=errors))
-    words = ["mirror", "failover", word, "--to=west", "--url=http://127.0.0.1:1"]
-    result = CliRunner().invoke(main, words)
-    assert (result.exit_code, "older than release 0.3.0" in result.stderr) == (3, True)

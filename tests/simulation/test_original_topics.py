@@ -10,8 +10,6 @@ from connectors.memory import MemoryLog
 from dwcp.client.cutover import Cutover
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogUnavailableError, NodeError
-from streams.mirror.inspection.inspector import Inspector
-from streams.ownership.assignment import Assignment
 from tests.harness.simulated.lost_region import Loss, around_appends
 from tests.harness.simulated.mirror_commands import HOMEWARD, OUTWARD
 from tests.harness.simulated.synced_group import either_route
@@ -114,14 +112,7 @@ async def test_it_keeps_what_it_inherits_from_its_brokers(topic):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_old_peer", [False, True])
-async def test_the_plan_lists_exactly_the_changes_that_are_made(topic, monkeypatch, is_old_peer):
-    async def describe_as_0_4_0(inspector, _peer, query):
-        described = await inspector.describe(inspector.region, query["topic"])
-        return {"topic": {key: described[key] for key in described.keys() - {"setting_sources"}}}
-
-    if is_old_peer:
-        monkeypatch.setattr(Inspector, "_answer_describe", describe_as_0_4_0)
+async def test_the_plan_lists_exactly_the_changes_that_are_made(topic):
     changed = FOR_EVER | {"compression.type": "zstd", "max.message.bytes": "9000000"}
     await topic.begin("a", STAMPED | ONE_DAY | UNCLEAN)
     await topic.lose("S", "b", meanwhile=partial(topic.alter, "west", changed))
@@ -230,15 +221,6 @@ async def test_the_former_settings_outlast_an_abort_and_a_restart(topic):
 
     assert (await topic.come_back(stranded="replay")).ok
     assert topic.has("east", STAMPED)
-
-
-async def test_a_node_that_has_not_joined_its_region_knows_of_no_upgrade(topic):
-    await topic.begin("a")
-    await topic.lose("S", "b", meanwhile=partial(topic.alter, "west", ONE_DAY))
-    topic.regions.source.assign(Assignment(frozenset()))
-
-    with pytest.raises(NodeError, match="has not joined"):
-        await topic.post("east", "/mirror/reverse", {"from": "west", "topic": "t"})
 
 
 @pytest.mark.long

@@ -23,7 +23,6 @@ REFUSED = (
     "readers",
     "retained",
     "table_sum",
-    "table",
     "handover",
     "failback_ranges",
     "internal_ends",

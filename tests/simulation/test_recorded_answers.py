@@ -28,6 +28,9 @@ CORRECTIONS = {
 }
 # The keys that are gone: a pattern for `EXAMPLE`, and their paths in the body.
 REMOVALS = {
+    # They told a node of 0.6.0 that its sibling was not older.
+    r".*GET /mirror( .*)?": ["keeps_originals"],
+    r".*GET /mirror/groups.*": ["is_batch"],
     # They described how regions agreed on their merge rules.
     r"GET /overview.*": ["merge_rules"],
     r"GET /status": [

@@ -98,7 +98,7 @@ class Broker(FakeBroker):
         return [r.value.decode() for r in self.cluster.read(STATE, partition, 0, end).records]
 
     async def decided(self, partition):
-        """Return what a successor of any release sees before its first decision."""
+        """Return what a successor sees before its first decision."""
         tp = (STATE, partition)
         end = self.cluster.bounds(tp).high_watermark
         await until(lambda: self.cluster.bounds(tp).last_stable_offset >= end, 120, "a marker")
@@ -192,7 +192,7 @@ async def test_an_old_commit_does_not_vouch_for_its_coordinator(broker, node):
 @pytest.mark.parametrize("step", ["AddPartitionsToTxn", "Produce", "DescribeTransactions"])
 async def test_a_zombie_loses_only_the_partition_that_was_taken(broker, node, step):
     writing = await hold(broker, step, node.write_all("c"))
-    await broker.open_writer("dwcp-a-2")  # all that 0.6.0 does at once
+    await broker.open_writer("dwcp-a-2")  # a successor that announces no takeover
     broker.holding = 0
 
     results = await writing
@@ -455,10 +455,10 @@ async def test_a_successor_does_not_wait_for_the_timeout_of_a_dead_node(broker, 
     assert [broker.committed(p) for p in PARTITIONS] == [[*"ab"]] * 4
 
 
-async def test_a_successor_aborts_a_shared_transaction_of_an_older_release(broker, node):
+async def test_a_successor_aborts_a_shared_transaction_that_follows_no_takeovers(broker, node):
     del node
-    older = await broker.open_writer(f"{SHARED_PREFIX}0")
-    writing = await hold(broker, "EndTxn", older.append(STATE, 2, [NewRecord(None, b"c")]))
+    other = await broker.open_writer(f"{SHARED_PREFIX}0")
+    writing = await hold(broker, "EndTxn", other.append(STATE, 2, [NewRecord(None, b"c")]))
 
     await Node(broker).take(2)
     await pause_s(1)

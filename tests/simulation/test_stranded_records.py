@@ -308,7 +308,7 @@ async def test_a_choice_for_another_topic_keeps_the_earlier_ones(loss):
 
 
 @pytest.mark.long_except("direct")
-async def test_merge_is_stored_so_that_release_0_4_0_reads_it(loss):
+async def test_merge_is_stored_beside_the_field_of_the_choice(loss):
     def stored(region, topic, prefix, field):
         records = loss.regions.kafka[region].records(topic, 0)
         values = (r.value for r in records if r.value and r.key.startswith(prefix))

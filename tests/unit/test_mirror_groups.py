@@ -4,7 +4,6 @@ from typing import Any
 
 from streams.mirror.admin.region import surveyed_groups
 from streams.mirror.groups.homes import Home, Homes
-from streams.mirror.model.older_rows import read_groups
 from streams.mirror.offset_sync.reports import move_report, unmatched_rules
 from streams.mirror.rules.patterns import Pattern
 
@@ -41,7 +40,7 @@ def problems(**found: Any) -> list[str]:
     row = {"group": "g", "home": "east", "is_known": True, "members_in": [], "error": ""}
     row |= {name: value for name, value in found.items() if name in row}
     row["partitions"] = [place | {name: found.get(name, at) for name, at in offsets.items()}]
-    said: list[str] = move_report(read_groups([row]), "g", "east", "west")["problems"]
+    said: list[str] = move_report([row | {"left_out": ""}], "g", "east", "west")["problems"]
     return said
 
 
@@ -57,11 +56,10 @@ def test_what_would_be_skipped_or_repeated_is_a_problem() -> None:
 def test_a_group_that_has_moved_here_for_only_some_nodes_cannot_move_and_says_why():
     origin = {"region": "east", "topic": "orders", "offset": 9}
     copy = {"target": "east.orders", "target_offset": 9, "committed": 9, "copied_to": 9}
-    group = {"group": "g", "is_known": True, "members_in": [], "error": ""}
+    group = {"group": "g", "is_known": True, "members_in": [], "error": "", "left_out": ""}
     carried = origin | copy | {"partition": 0, "skipped": 0, "lag": 0}
     before = group | {"home": "east", "partitions": [carried], "partition_count": 2}
     after = group | {"home": "west", "partitions": [origin | {"partition": 1}]}
-    before, after = read_groups([before, after])
 
     (row,) = surveyed_groups([[before], [after]], [], "west")
     assert "its home is changing" in row["reason"]

@@ -5,7 +5,6 @@ import pytest
 from dwcp.cli.mirror.readiness import _show
 from dwcp.cli.output import console
 from streams.mirror.model.copy_status import CopyStatus, topic_row
-from streams.mirror.model.older_rows import read_view
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.status.readiness import readiness
 from streams.mirror.status.region_view import region_view
@@ -31,7 +30,7 @@ def group(state="synced", members_in=(), name="billing"):
 
 
 def view(region, rows=(), groups=(), unmatched=(), doubt=""):
-    return read_view(region_view(region, rows, groups, unmatched, doubt))
+    return region_view(region, rows, groups, unmatched, doubt)
 
 
 def totals(*views):
@@ -116,7 +115,7 @@ def test_only_the_standby_region_vouches_for_a_group(standby, move, verdict):
 
 
 def test_groups_without_a_mirror_or_behind_a_silent_home_are_counted():
-    rule = {"group": "*", "home": "east", "state": "unknown", "reason": "east does not answer"}
+    rule = {"group": "*", "name": "*", "home": "east", "state": "unknown", "reason": "no answer"}
 
     assert totals(view("east", [], [group("home")])) == ("at risk", None, None)
     assert totals(view("west", [row()], unmatched=[rule]))[0] == "unknown"
@@ -158,28 +157,17 @@ def test_history_stays_bounded_and_keeps_rates_over_the_whole_hour():
 
 
 @pytest.mark.parametrize("others", [[], [row()]])
-@pytest.mark.parametrize("flag", [{}, {"is_copy": False}, {"is_copy": True}])
+@pytest.mark.parametrize("flag", [{"is_copy": False}, {"is_copy": True}])
 def test_a_topic_that_is_left_out_is_listed_and_at_risk_unless_it_is_a_copy(others, flag):
     left_out = {"from": "east", "to": "west", "topic": "b.orders", "reason": "its name"} | flag
-    result = readiness([read_view(view("west", others) | {"left_out": [left_out]})])
+    result = readiness([view("west", others) | {"left_out": [left_out]}])
     with console.capture() as capture:
         _show(result)
 
-    assert result["left_out"] == [{"is_copy": False} | left_out]
+    assert result["left_out"] == [left_out]
     assert "b.orders, east to west: left out: its name" in capture.get()
-    if flag.get("is_copy"):
+    if flag["is_copy"]:
         assert result["verdict"] == ("ready" if others else "not mirrored")
     else:
         (direction,) = result["directions"]
         assert (result["verdict"], direction["records_at_risk"]) == ("at risk", None)
-
-
-def test_what_an_older_release_does_not_report_is_unknown_and_spares_the_topics():
-    older = region_view("west", [row(), row(topic="dwcp.wal.raft")], (), (), "")
-    del older["services"]
-    result = readiness([read_view(older)])
-
-    assert result["verdict"] == "unknown"
-    assert result["parts"] == {"topics": "ready"} | dict.fromkeys(
-        ("logs", "state", "keys"), "unknown"
-    )

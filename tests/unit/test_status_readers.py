@@ -9,7 +9,8 @@ from dwcp.cli import main
 from dwcp.cli.mirror.status import show_rows
 from dwcp.cli.output import console
 from dwcp.node.health.mirror import TopicHealth
-from streams.mirror.model.older_rows import read_topics
+from dwcp.node.health.service_logs import _unchecked_logs
+from streams.mirror.model.topic_rows import no_forecast
 from streams.mirror.offset_sync.reports import move_report
 from streams.web.console.merging import join_nodes, join_regions
 from streams.web.console.recorder import Recorder
@@ -23,11 +24,15 @@ UP = {
     "to": "east",
     "topic": "orders",
     "state": "up",
+    "cause": "",
     "reason": "",
     "lag_records": 0,
     "lag_s": 0.0,
     "records": 7,
     "partitions": {},
+    "warnings": [],
+    "stored_age_s": None,
+    **no_forecast(),
 }
 UNKNOWN = UP | {"state": "waiting", "reason": "NoLeader: wait", "lag_records": None, "lag_s": None}
 
@@ -93,13 +98,13 @@ def test_a_link_that_reconnects_does_not_lag_by_the_whole_log():
 
 
 def test_the_cli_names_each_partition_with_its_cause():
-    reasons = {"0": "", "1": "NoLeader: wait", "2": "CorruptBatch: at 5"}
+    partitions = {
+        "0": {"cause": "", "reason": "", "warnings": []},
+        "1": {"cause": "NoLeader", "reason": "NoLeader: wait", "warnings": []},
+        "2": {"cause": "CorruptBatch", "reason": "CorruptBatch: at 5", "warnings": []},
+    }
     with console.capture() as capture:
-        show_rows(
-            read_topics(
-                [UNKNOWN | {"partitions": {p: {"reason": r} for p, r in reasons.items()}}], "east"
-            )
-        )
+        show_rows([UNKNOWN | {"partitions": partitions}])
 
     for text in ("unknown", "NoLeader: wait (partition 1)", "CorruptBatch: at 5 (partition 2)"):
         assert text in capture.get()
@@ -108,9 +113,9 @@ def test_the_cli_names_each_partition_with_its_cause():
 def test_the_cli_shows_the_delivery_once_a_topic_is_written_without_transactions():
     rows = [UP | {"topic": "history", "transactions": False}, UP | {"transactions": True}]
     with console.capture() as mixed:
-        show_rows(read_topics(rows, "east"))
+        show_rows(rows)
     with console.capture() as usual:
-        show_rows(read_topics(rows[1:], "east"))
+        show_rows(rows[1:])
 
     words = " ".join(mixed.get().split())
     assert "history west east at least once" in words
@@ -124,20 +129,18 @@ def test_the_cli_counts_partitions_beyond_the_first_few_of_a_cause():
             "state": "waiting",
             "cause": "NoLeader",
             "reason": f"NoLeader: no broker leads orders/{p}",
+            "warnings": [],
         }
         for p in range(300)
     }
     partitions["300"] = {
         "state": "waiting",
         "cause": "CorruptBatch",
+        "warnings": [],
         "reason": "CorruptBatch: at 5",
     }
     with console.capture() as capture:
-        show_rows(
-            read_topics(
-                [UNKNOWN | {"reason": partitions["0"]["reason"], "partitions": partitions}], "east"
-            )
-        )
+        show_rows([UNKNOWN | {"reason": partitions["0"]["reason"], "partitions": partitions}])
 
     assert capture.get().count("no broker leads") == 3
     for text in ("NoLeader: 297 more partitions", "CorruptBatch: at 5 (partition 300)"):
@@ -158,6 +161,15 @@ def run(monkeypatch, module, answer, *words):
 
 
 WAY = {"from": "west", "to": "east", "reason": "the\nreason"}
+MIRROR = {
+    "topics": [UP],
+    "residency": {"east": {"topics": {}, "key_spaces": {}}},
+    "left_out": [],
+    "groups_not_synced": [],
+    "overrides": [],
+    "batch_kernel": {"east": "python"},
+    "kafka_limits": {},
+}
 
 
 @pytest.mark.parametrize(
@@ -168,7 +180,7 @@ WAY = {"from": "west", "to": "east", "reason": "the\nreason"}
         ({"topics": [UNKNOWN]}, 1),
         ({"topics": [UP | {"lag_records": None}]}, 1),
         ({"topics": [UP | {"warnings": ["RecordsSkipped: 3"]}]}, 1),
-        ({"left_out": [WAY | {"topic": "a"}]}, 1),
+        ({"left_out": [WAY | {"topic": "a", "is_copy": False}]}, 1),
         ({"left_out": [WAY | {"topic": "a", "is_copy": True}]}, 0),
         ({"groups_not_synced": [WAY | {"group": "a\nb", "state": "left out"}]}, 0),
         ({"groups_not_synced": [WAY | {"group": "a\nb", "state": "failed"}]}, 1),
@@ -176,42 +188,28 @@ WAY = {"from": "west", "to": "east", "reason": "the\nreason"}
     ],
 )
 def test_mirror_status_fails_a_check_only_when_asked(monkeypatch, answer, exit_code):
-    answer = {"topics": [UP], "residency": {"east": {"topics": {}, "key_spaces": {}}}} | answer
-    plain = run(monkeypatch, "mirror.commands", answer, "mirror", "status")
+    plain = run(monkeypatch, "mirror.commands", MIRROR | answer, "mirror", "status")
 
     assert plain.exit_code == 0
     assert ("the\\nreason" in plain.output) == bool({"left_out", "groups_not_synced"} & {*answer})
     assert "a\nb" not in plain.output
     for options in (["--check"], ["--check", "--json"]):
-        checked = run(monkeypatch, "mirror.commands", answer, "mirror", "status", *options)
+        checked = run(monkeypatch, "mirror.commands", MIRROR | answer, "mirror", "status", *options)
         assert checked.exit_code == exit_code
 
 
 def test_both_status_commands_name_the_batch_kernel(monkeypatch):
     node = STATUS | {"batch_kernel": "python"}
-    residency = {"east": {"topics": {}, "key_spaces": {}}}
-    mirror = {"topics": [UP], "residency": residency, "batch_kernel": {"east": "python"}}
 
     assert "batch kernel: python" in run(monkeypatch, "status", node, "status").output
     assert (
-        "in east: python" in run(monkeypatch, "mirror.commands", mirror, "mirror", "status").output
+        "in east: python" in run(monkeypatch, "mirror.commands", MIRROR, "mirror", "status").output
     )
 
 
-@pytest.mark.parametrize(
-    ("answer", "exit_code"),
-    [
-        ({}, 0),
-        ({"modules": {"links": {"health": "degraded", "cause": "west: down"}}}, 1),
-        ({"is_ready": False}, 1),
-        ({"health": "unknown", "problems": []}, 1),
-        ({"health": "ok", "problems": [], "copies": [UP | {"state": "starting"}]}, 0),
-        ({"copies": [UP | {"state": "starting"}]}, 1),
-        ({"group_sync": [{"home": "west", "state": "unknown", "groups": 2}]}, 1),
-        ({"group_sync": [{"home": "west", "state": "left out", "groups": 2}]}, 0),
-    ],
-)
-def test_status_fails_a_check_only_when_asked(monkeypatch, answer, exit_code):
+@pytest.mark.parametrize(("verdict", "exit_code"), [("ok", 0), ("unknown", 1), ("degraded", 1)])
+def test_status_fails_a_check_only_when_asked(monkeypatch, verdict, exit_code):
+    answer = {"health": verdict}
     assert run(monkeypatch, "status", STATUS | answer, "status").exit_code == 0
     assert run(monkeypatch, "status", STATUS | answer, "status", "--check").exit_code == exit_code
 
@@ -273,5 +271,6 @@ def test_a_service_log_shows_in_metrics_and_status(monkeypatch):
 )
 def test_what_is_unknown_of_a_service_log_is_not_zero(monkeypatch, row, unknown):
     assert unknown.isdisjoint(log_samples(row))
-    shown = run(monkeypatch, "status", STATUS | {"service_logs": [row]}, "status", "--check")
-    assert (shown.exit_code, "unknown" in shown.output) == (1, True)
+    shown = run(monkeypatch, "status", STATUS | {"service_logs": [row]}, "status")
+    assert "unknown" in shown.output
+    assert [problem.severity for problem in _unchecked_logs([row])] == ["unknown"]

@@ -1,9 +1,10 @@
 """Writes one transaction for several writers, unless one of them is fenced: `shared_transactions`.
 
-A successor of release 0.6.0 takes only the partition's id. For its sake, the writer also asks each
-owner's coordinator. That answer comes from memory, and a broker that is cut off from the controller
-does not know that it has been replaced. Kafka replaces it only after `broker.session.timeout.ms`,
-by default 9 s. So an owner shares only for `writer.SHARING_S` after a commit of its own.
+A successor that cannot use the takeover id takes only the partition's id: see `announce_takeover`.
+So the writer also asks each owner's coordinator. That answer comes from memory, and a broker that
+is cut off from the controller does not know that it has been replaced. Kafka replaces it only after
+`broker.session.timeout.ms`, by default 9 s. So an owner shares only for `writer.SHARING_S` after a
+commit of its own.
 """
 
 import asyncio

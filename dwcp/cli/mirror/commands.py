@@ -30,7 +30,6 @@ from dwcp.cli.output import FAILED, check_option, console, emit_json, json_optio
 from dwcp.cli.sections import write_sections
 from dwcp.client.http import NodeAccess, get_from_all, get_json, post_json
 from schemas.errors import DwcpError
-from streams.mirror.model.older_rows import read_left_out
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.rules.commands import renamed_copies
 from streams.mirror.rules.fields import make_rule
@@ -172,13 +171,13 @@ def _pause_before_renaming(fields: dict[str, Any], url: str, access: NodeAccess)
 
 
 def _naming_of(listed: dict[str, Any]) -> Rule:
-    """Return which topics a listed rule selects, and how it names them; older nodes list less."""
+    """Return which topics a listed rule selects, and how it names them."""
     return Rule(
         listed["from"],
         listed["topic"],
-        regex=listed.get("regex", False),
-        exclude=tuple(listed.get("exclude", ())),
-        rename=listed.get("as", ""),
+        regex=listed["regex"],
+        exclude=tuple(listed["exclude"]),
+        rename=listed["as"],
         same_name=listed["same_name"],
     )
 
@@ -202,10 +201,9 @@ Examples:
 @json_option
 def remove(topic: str, source: str, target: str, access: NodeAccess, **options: Any) -> None:
     """Stop mirroring TOPIC; its mirror topic stays."""
-    fields = {"topic": topic, "from": source, "to": target}
-    more = {"override": True} if options["override"] else {}  # older nodes refuse the field
+    fields = {"topic": topic, "from": source, "to": target, "override": options["override"]}
     url = region_url(target, options["url"])
-    _change("remove", fields | more, url, access, as_json=options["as_json"])
+    _change("remove", fields, url, access, as_json=options["as_json"])
 
 
 @mirror.command()
@@ -264,12 +262,12 @@ def status(urls: tuple[str, ...], access: NodeAccess, *, check: bool, as_json: b
     left_out = {
         (row["from"], row["to"], row["topic"]): row
         for answer in answers
-        for row in read_left_out(answer)
+        for row in answer["left_out"]
     }
     groups = not_synced_groups(answers)
-    overrides = {row["text"]: row for answer in answers for row in answer.get("overrides", ())}
-    kernels = dict(pair for answer in answers for pair in answer.get("batch_kernel", {}).items())
-    limits = dict(pair for answer in answers for pair in answer.get("kafka_limits", {}).items())
+    overrides = {row["text"]: row for answer in answers for row in answer["overrides"]}
+    kernels = dict(pair for answer in answers for pair in answer["batch_kernel"].items())
+    limits = dict(pair for answer in answers for pair in answer["kafka_limits"].items())
     if as_json:
         emit_json(
             {

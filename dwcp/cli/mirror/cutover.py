@@ -12,12 +12,7 @@ from dwcp.cli.client import access_options, region_url, region_url_option
 from dwcp.cli.literal import styled, visible
 from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
 from dwcp.client.http import post_json
-from streams.mirror.cutover.answers import (
-    TopicPromotion,
-    TopicReversal,
-    read_promotion,
-    read_reversal,
-)
+from streams.mirror.cutover.answers import PROMOTION, REVERSAL, TopicPromotion, TopicReversal
 
 POLL_S: Final = 1.0
 
@@ -66,7 +61,7 @@ def promote(**options: Any) -> None:
     shown = None
     while True:
         answer = _ask("promote", options)
-        report = read_promotion(answer)
+        report = PROMOTION.validate_python(answer)
         if report["promoted"] or time.monotonic() >= deadline_s:
             break
         if report["problems"][0] != shown:
@@ -111,7 +106,7 @@ def reverse(**options: Any) -> None:
     created since the promotion need a rule of their own.
     """
     answer = _ask("reverse", options)
-    report = read_reversal(answer)
+    report = REVERSAL.validate_python(answer)
     if options["as_json"]:
         emit_json(answer)
     else:

@@ -104,7 +104,7 @@ def _sections(report: DrillReport) -> list[_Section]:
             is_code=True,
         ),
         lines(f"Added in {report['to']}", map(acl_text, report["granted"])),
-        lines("About the permissions", report.get("rights_notes", ()), is_code=True),
+        lines("About the permissions", report["rights_notes"], is_code=True),
         counts("Topics", report["topics"], "topic", "lost"),
         counts("Consumer groups", report["groups"], "group", "would_skip", "would_repeat"),
         lines("Warnings", report["warnings"]),

@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from operator import itemgetter
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import click
 from rich.table import Table
@@ -24,13 +24,8 @@ from dwcp.client.failover import POLL_S, Ask, Json, ManyGroups
 from dwcp.client.http import NodeAccess, get_from_all, post_json
 from schemas.errors import ConfigError, NodeError
 from streams.mirror.model.group_rows import FailoverReport
-from streams.mirror.model.older_rows import read_failover_report
 
 SYNC_S: Final = 60.0  # a node syncs the groups first, and may wait for a silent home
-_TOO_OLD: Final = (
-    "the node is older than release 0.3.0, and moves only one group or rule at a time: "
-    "name one, or upgrade it"
-)
 
 regex_option = click.option(
     "--regex", is_flag=True, help="Patterns are regular expressions that match whole names."
@@ -53,9 +48,7 @@ def add_group(
 
     They are committed there, as those of the copies, while the group has no members there.
     """
-    fields = {"group": group, "home": home} | {
-        name: value for name, value in options.items() if value
-    }
+    fields = {"group": group, "home": home, **options}
     found = asyncio.run(post_json(url, "/mirror/groups", fields, access))
     if as_json:
         emit_json(found)
@@ -74,7 +67,7 @@ def remove_group(group: str, url: str, access: NodeAccess, *, as_json: bool) -> 
     if as_json:
         emit_json(found)
     else:
-        console.print(f"{', '.join(map(_name, found.get('removed', [group])))}: removed")
+        console.print(f"{', '.join(map(_name, found['removed']))}: removed")
 
 
 @click.command(epilog="Exit code 1: a node did not answer.")
@@ -93,10 +86,9 @@ def groups(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> None:
 
 def _show_groups(answers: list[dict[str, Any]]) -> None:
     rows = [
-        {"name": row["group"], "region": answer.get("region", "-")}
-        | row  # release 0.1.0 does not name it
+        {"name": row["group"], "region": answer["region"]} | row
         for answer in answers
-        for row in (*answer["groups"], *answer.get("unmatched", ()))
+        for row in (*answer["groups"], *answer["unmatched"])
     ]
     table = Table("group", "home", "region", "state", "members in", box=None)
     table.add_column("partitions", justify="right")
@@ -104,10 +96,10 @@ def _show_groups(answers: list[dict[str, Any]]) -> None:
         members = ", ".join(row.get("members_in", ())) or "-"
         partitions = str(len(row.get("partitions", ())))
         names = (row["name"], row["home"], row["region"])
-        table.add_row(*names, row.get("state", "-"), members, partitions)
+        table.add_row(*names, row["state"], members, partitions)
     console.print(table)
     for row in rows:
-        if row.get("reason"):
+        if row["reason"]:
             console.print(visible(f"{row['name']} in {row['region']}: {row['reason']}"))
 
 
@@ -171,33 +163,19 @@ async def _move(post: Ask, group: str | None, options: Json) -> bool:
     deadline_s = asyncio.get_running_loop().time() + wait_s
     choice: Json = {"all": True} if group is None else {"select": group}
     choice |= {} if source is None else {"from": source}
-    is_old = False
     if group is None or "*" in group or "?" in group:
-        try:
-            selection = await post(choice, True)  # noqa: FBT003 - see `Ask`
-        except NodeError as error:
-            if "known are group, force" not in str(error):
-                raise
-            if group is None or source is not None:
-                raise NodeError(_TOO_OLD) from None
-            is_old = True  # it still moves a rule
-        else:
-            if not selection["is_single"]:
-                many = ManyGroups(
-                    lambda fields, is_dry: post(choice | fields, is_dry),
-                    selection,
-                    is_dry_run=is_dry_run,
-                )
-                return await _move_many(many, deadline_s, as_json=options["as_json"])
+        selection = await post(choice, True)  # noqa: FBT003 - see `Ask`
+        if not selection["is_single"]:
+            many = ManyGroups(
+                lambda fields, is_dry: post(choice | fields, is_dry),
+                selection,
+                is_dry_run=is_dry_run,
+            )
+            return await _move_many(many, deadline_s, as_json=options["as_json"])
     if source is not None:
         remedy = f"{group} is one group or rule, which has one home: leave it out, or use --all"
         raise ConfigError("--from", source, remedy)
-    try:
-        report = await _until_moved(lambda: post({"group": group}, is_dry_run), wait_s)
-    except NodeError as error:
-        if is_old and "it is not carried" in str(error):
-            raise NodeError(f"{error}; {_TOO_OLD}") from None
-        raise
+    report = await _until_moved(lambda: post({"group": group}, is_dry_run), wait_s)
     (emit_json if options["as_json"] else _show)(report)
     return bool(report["moved"] or not report["problems"])
 
@@ -226,7 +204,7 @@ async def _until_moved(
 ) -> FailoverReport:
     """Ask again while there are problems; most pass when consumers end and copies catch up."""
     deadline_s, told = time.monotonic() + wait_s, None
-    while (found := read_failover_report(await ask()))["problems"] and not found["moved"]:
+    while (found := cast("FailoverReport", await ask()))["problems"] and not found["moved"]:
         if time.monotonic() > deadline_s:
             break
         if found["problems"] != told:
@@ -262,7 +240,7 @@ def _name(rule: str) -> str:
 
 
 def _outcome(report: FailoverReport) -> str:
-    """Promise only what the node has checked; a node of release 0.1.0 checks nothing."""
+    """Promise only what the node has checked."""
     if report["exact"]:
         return f"nothing {'is' if report['moved'] else 'would be'} skipped or duplicated"
     if report["skipped"]:

@@ -79,14 +79,12 @@ def failback_options(command: Callable[..., R]) -> Callable[..., R]:
 
 def cutover_fields(options: Mapping[str, Any]) -> Json:
     """Return what `failback_options` and `hint_options` say, as fields of a cutover."""
-    fields = direction_fields(options) | {"producers": [*options["producers"]]}
-    if options["accept_warnings"]:  # nodes of 0.3.0 refuse the field
-        fields["accept_warnings"] = True
-    if options["delete_missing_keys"]:
-        fields["delete_missing_keys"] = True
-    if by_topic := [value for value in options["stranded"] if "=" in value]:
-        fields["stranded_topics"] = by_topic
-    return fields
+    return direction_fields(options) | {
+        "producers": [*options["producers"]],
+        "accept_warnings": options["accept_warnings"],
+        "delete_missing_keys": options["delete_missing_keys"],
+        "stranded_topics": [value for value in options["stranded"] if "=" in value],
+    }
 
 
 def ask_for_choice() -> Choice:

@@ -13,7 +13,6 @@ from dwcp.cli.mirror.status import duration
 from dwcp.cli.output import FAILED, console, emit_json, json_option
 from dwcp.client.http import NodeAccess, get_from_all, post_json
 from streams.mirror.model.copy_status import UP, row_key
-from streams.mirror.model.older_rows import read_view
 from streams.mirror.model.readiness_rows import (
     DirectionReadiness,
     FailoverReadiness,
@@ -75,7 +74,7 @@ def readiness(
         _forget_acls(urls, access, as_json=as_json)
         return
     answers, silent = asyncio.run(get_from_all(urls, "/mirror/readiness?scope=views", access))
-    views = {view["region"]: read_view(view) for answer in answers for view in answer["views"]}
+    views = {view["region"]: view for answer in answers for view in answer["views"]}
     unheard = {region for answer in answers for region in answer["silent"]} - views.keys()
     result = model.readiness([*views.values()], [*unheard, *silent])
     if as_json:

@@ -7,7 +7,6 @@ import click
 
 from streams.mirror.rules.option import OptionField
 from streams.mirror.rules.rule import OPTIONS
-from streams.mirror.rules.stored import BASE_FIELDS
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
@@ -30,20 +29,14 @@ def rule_flags(command: _Command) -> _Command:
 
 
 def requested_options(parameters: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields of `POST /mirror` for the flags that click has parsed.
-
-    An older node refuses a field that it does not know. So a flag that is not in use is left out,
-    unless every release knows its field.
-    """
+    """Return the fields of `POST /mirror` for the flags that are in use."""
     fields = {}
     for option in _FLAGGED:
         value = parameters[_parameter(option)]
         if option.type is bool:
-            is_used = value
-            value = not option.default if is_used else option.default
-        else:
-            is_used = value not in (None, (), _parsing(option).get("default"))
-        if is_used or option.attribute in BASE_FIELDS:
+            if value:
+                fields[option.name] = not option.default
+        elif value not in (None, (), _parsing(option).get("default")):
             fields[option.name] = value
     return fields
 

@@ -10,7 +10,6 @@ from rich.table import Table
 from dwcp.cli.literal import styled, visible
 from dwcp.cli.output import console
 from streams.mirror.model.group_rows import UnsyncedGroup
-from streams.mirror.model.older_rows import read_topics
 from streams.mirror.model.readiness_rows import Verdict
 from streams.mirror.model.topic_rows import LeftOutTopic, TopicRow
 
@@ -27,7 +26,7 @@ def join_ends(answers: list[dict[str, Any]]) -> list[TopicRow]:
     by_topic: dict[tuple[str, ...], dict[str, TopicRow]] = {}
     for answer in answers:
         (region,) = answer["residency"]
-        for row in read_topics(answer["topics"], region):
+        for row in answer["topics"]:
             by_topic.setdefault((row["from"], row["to"], row["topic"]), {})[region] = row
     rows = []
     for (source, target, _), ends in by_topic.items():
@@ -64,7 +63,7 @@ def not_synced_groups(answers: list[dict[str, Any]]) -> list[UnsyncedGroup]:
     """Return one row for each selected group that is not synced, the worst first."""
     from streams.mirror.offset_sync.reports import joined_not_synced  # noqa: PLC0415 - a fast `--help`
 
-    return joined_not_synced(answer.get("groups_not_synced", ()) for answer in answers)
+    return joined_not_synced(answer["groups_not_synced"] for answer in answers)
 
 
 def show_left_out(topics: Iterable[LeftOutTopic], groups: Iterable[UnsyncedGroup]) -> None:

@@ -136,15 +136,15 @@ async def _verify(
     for run in track(runs, "comparing", console=progress_console, transient=True, disable=is_quiet):
         await compare(run)
     result |= await _without_repeats(result, plan, source, url, access)
-    result |= {"not_copied": [*_not_copied(plan, ends)], "silent": plan.get("silent", [])}
-    result |= _before_the_ranges(plan.get("partitions", ()))
+    result |= {"not_copied": [*_not_copied(plan, ends)], "silent": plan["silent"]}
+    result |= _before_the_ranges(plan["partitions"])
     result["known_differences"] = [*dict.fromkeys((*result["known_differences"], *id_faults))]
     return result | _verdict(result, plan, ends)
 
 
 async def _finish_tables(plan: Json, url: str, path: str, access: NodeAccess) -> None:
     """Ask again about the partitions of a failback for which the node had too little time."""
-    while unfinished := [row for row in plan.get("partitions", ()) if row.get("is_unfinished")]:
+    while unfinished := [row for row in plan["partitions"] if row.get("is_unfinished")]:
         unfinished.sort(key=lambda row: not row["known_differences"])  # as the node has begun
         rows = {_PARTITION(row): row for row in unfinished[:TABLES_AT_ONCE]}
         query = urlencode([("unfinished", "{}/{}".format(*tp)) for tp in rows])
@@ -161,7 +161,7 @@ async def _finish_tables(plan: Json, url: str, path: str, access: NodeAccess) ->
 def _verdict(result: Json, plan: Json, ends: dict[tuple[str, int], Json]) -> Json:
     has_faults = any(result[name] for name in _FAULTS)
     is_compared = bool(result["records"]) or _is_purged(plan, ends)
-    partitions = plan.get("partitions", ())
+    partitions = plan["partitions"]
     failed_back = [row for row in partitions if row.get("has_failed_back")]
     if not failed_back:
         return {"ok": is_compared and not has_faults}
@@ -179,7 +179,7 @@ async def _without_repeats(
     for range_ in result["different"]:
         count = None
         # This compares record by record, which needs the link.
-        if range_.get("may_repeat") and plan.get("source") is not None:
+        if range_.get("may_repeat") and plan["source"] is not None:
             fields = {name: range_[name] for name in _RANGE_FIELDS} | {"from": source}
             count = (await get_json(url, f"/mirror/repeats?{urlencode(fields)}", access))["repeats"]
         if count:
@@ -231,26 +231,26 @@ def _runs(ranges: list[Json]) -> list[list[Json]]:
 
 async def _way_to_source(plan: Json, source: str, target_url: str, access: NodeAccess) -> str:
     """Return the node to ask for the source's checksums: the target's, if it has a link."""
-    if plan.get("source") is not None:
+    if plan["source"] is not None:
         return target_url
     try:
         url = named_url(source)
     except ConfigError:
-        why = plan.get("source_error", "the target's node runs an older release")
+        why = plan["source_error"]
         raise NodeError(f"cannot ask {source}: {why}; name its node with --source-url") from None
     await _check_region("--source-url", url, source, access)
     return url
 
 
 async def _check_region(option: str, url: str, region: str, access: NodeAccess) -> None:
-    actual = (await get_json(url, "/status", access)).get("region", region)
+    actual = (await get_json(url, "/status", access))["region"]
     if actual != region:
         raise ConfigError(option, url, f"this node is in {actual}: name a node of {region}")
 
 
 def _source_ends(plan: Json) -> dict[tuple[str, int], Json]:
     """Return the bounds of each source partition; without a link, as the mirror's lag implies."""
-    if plan.get("source") is not None:
+    if plan["source"] is not None:
         return {(row["topic"], row["partition"]): row for row in plan["source"]}
     return {
         (row["topic"], row["partition"]): {
@@ -258,14 +258,14 @@ def _source_ends(plan: Json) -> dict[tuple[str, int], Json]:
             "start_offset": 0,
             "high_watermark": row["copied_to"] + row["lag_records"],
         }
-        for row in plan.get("partitions", ())
+        for row in plan["partitions"]
         if None not in (row["copied_to"], row["lag_records"])
     }
 
 
 def _not_copied(plan: Json, ends: dict[tuple[str, int], Json]) -> Iterator[Json]:
     """Yield each partition that is stalled or short of the source's end."""
-    partitions = {(row["topic"], row["partition"]): row for row in plan.get("partitions", ())}
+    partitions = {(row["topic"], row["partition"]): row for row in plan["partitions"]}
     unreported = {"state": "starting", "reason": "no node mirrors it yet", "topic_id": None}
     for tp in sorted(partitions.keys() | ends.keys()):
         partition, offsets = partitions.get(tp, unreported), None
@@ -277,7 +277,7 @@ def _not_copied(plan: Json, ends: dict[tuple[str, int], Json]) -> Iterator[Json]
             status = {name: partition[name] for name in ("state", "reason")}
             yield {"topic": tp[0], "partition": tp[1], "offsets": offsets, **status}
     listed = {topic for topic, _ in partitions}
-    for topic, row in {row["topic"]: row for row in plan.get("topics", ())}.items():
+    for topic, row in {row["topic"]: row for row in plan["topics"]}.items():
         if topic not in listed and row["state"] in _STALLED:
             yield {"partition": None, "offsets": None, **row}
 

@@ -168,7 +168,7 @@ async def _outage(survivor: RegionNode, lost: str) -> Outage | None:
         view = await survivor.get("/overview?scope=region")
     except NodeError:  # a failover must not depend on the console
         return None
-    outages: list[Outage] = view.get("outages", [])
+    outages: list[Outage] = view["outages"]
     return next((each for each in outages if each["region"] == lost), None)
 
 

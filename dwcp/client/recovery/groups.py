@@ -75,9 +75,7 @@ class GroupMover:
     ) -> None:
         self._node = node
         self._fields: Json = {"all": True, "from": source, "to": node.region, "force": is_forced}
-        for name, values in {"left_topics": left_topics, "staying": staying}.items():
-            if values:  # release 0.7.0 refuses these fields
-                self._fields[name] = sorted(values)
+        self._fields |= {"left_topics": sorted(left_topics), "staying": sorted(staying)}
 
     async def select(self, path: str = "/mirror/failover" + DRY_RUN) -> Json | None:
         """Return the node's selection; None if it has no such group or rule."""

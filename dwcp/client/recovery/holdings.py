@@ -22,7 +22,7 @@ class Holdings:
 
     Attributes:
         rules: The survivor's rules for the topics of the home, by their names or patterns.
-        local: The survivor's own topics and groups; None from a release before 0.8.0.
+        local: The survivor's own topics and groups; None if it does not mirror.
         standbys: The survivor's rows of the topics that it mirrors from the home.
         rows_at_home: The status of each topic that is mirrored home.
     """
@@ -54,21 +54,10 @@ class Holdings:
             rows_at_home={row["topic"]: row for row in back if row["cause"] != Cause.PROMOTED},
         )
 
-    @property
-    def is_known(self) -> bool:
-        """Whether the survivor can tell what its topics hold."""
-        return self.local is not None
-
     @cached_property
     def promoted(self) -> set[str]:
         """The recorded topics that are still promoted in the survivor."""
         return {name for name in self.topics.names if self.rules.get(name, {}).get("promoted")}
-
-    @property
-    def suspect(self) -> set[str]:
-        """Unless `is_known`: the recorded topics that status does not show as clean copies."""
-        clean = {row["topic"] for row in self.standbys if not row["warnings"]}
-        return self.topics.names - self.promoted - clean
 
     @cached_property
     def outage(self) -> OutageTopics:

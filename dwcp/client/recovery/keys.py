@@ -336,7 +336,7 @@ class KeysFailback(_KeyMove):
         return Advice(purpose=purpose, commands=[dump, f"dwcp kv load keys.jsonl {home.option}"])
 
     def _early_return(self) -> list[str]:
-        """Release 0.7.0 moved the keys even if the topics stayed, and with them the services."""
+        """A record of 0.7.0 may have the keys at home, while the topics and services are not."""
         if not self._record.is_open(PartName.TOPICS):
             return []
         survivor = self._survivor

@@ -3,7 +3,6 @@
 import shlex
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
-from http import HTTPStatus
 from typing import Final, Self, cast
 from urllib.parse import urlencode
 
@@ -63,13 +62,7 @@ class RegionNode:
 
     async def failovers(self, option: str) -> list[FailoverRecord]:
         """Return its records; raises ConfigError if `option` has named a node of another region."""
-        try:
-            answer = await self.get("/failovers")
-        except NodeError as error:
-            if error.status != HTTPStatus.NOT_FOUND:
-                raise
-            remedy = "upgrade it, or use `dwcp mirror promote` and the other single commands"
-            raise NodeError(f"{self.url} runs a release before 0.7.0: {remedy}") from error
+        answer = await self.get("/failovers")
         if answer["region"] != self.region:
             remedy = (
                 f"it is in {answer['region']}: name a node of {self.region}. Under `dwcp mirror "
@@ -101,15 +94,12 @@ class RegionNode:
     async def local_names(
         self, source: str, before_ms: int | None = None, *, is_needed: bool
     ) -> LocalNames | None:
-        """Return its own topics and groups; None if it cannot tell, such as before 0.8.0."""
+        """Return its own topics and groups; None if it cannot tell."""
         query = {"from": source} | ({} if before_ms is None else {"before_ms": str(before_ms)})
         try:
             return cast("LocalNames", await self.get(f"/mirror/local?{urlencode(query)}"))
         except NodeError as error:
-            is_lacking = (
-                error.status == HTTPStatus.NOT_FOUND or error.answered_reason == "ModuleOff"
-            )
-            if is_needed and not is_lacking:
+            if is_needed and error.answered_reason != "ModuleOff":
                 raise
             return None
 
@@ -194,11 +184,5 @@ class Record:
         changes = {"revision": self.stored.revision + 1, "parts": earlier.parts | {part: taken}}
         changes["not_copied"] = self.not_copied or earlier.not_copied
         fields = earlier.model_copy(update=changes).model_dump(mode="json", exclude={"at_ms"})
-        try:
-            answer = await self.survivor.post("/failovers", fields)
-        except NodeError as error:
-            if error.status != HTTPStatus.BAD_REQUEST:
-                raise
-            del fields["not_copied"]  # release 0.7.0 refuses it
-            answer = await self.survivor.post("/failovers", fields)
+        answer = await self.survivor.post("/failovers", fields)
         self.stored = FailoverRecord.model_validate(answer)

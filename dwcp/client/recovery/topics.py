@@ -10,7 +10,7 @@ from dwcp.client.recovery.report import Outcome, PartReport, counted, listed
 from dwcp.client.stranded import DRY_RUN, Json
 from schemas.errors import NodeError
 from streams.federation.failovers import PartName, Stage
-from streams.mirror.cutover.answers import TopicPromotion, read_promotion
+from streams.mirror.cutover.answers import PROMOTION, TopicPromotion
 from streams.mirror.model.copy_status import PAUSED, STOPPED
 from streams.mirror.model.problems import Cause
 
@@ -26,8 +26,8 @@ class TakenTopics:
 
     Attributes:
         names: Those that the failover has promoted.
-        own: The survivor's own from before the loss, if a rule selected their names. Release
-            0.7.0 did not record them.
+        own: The survivor's own from before the loss, if a rule selected their names. None if
+            the record does not list them.
         begun: Those of the outage that a failback has begun to take along.
     """
 
@@ -57,7 +57,7 @@ class TakenTopics:
 async def pattern_of_all(*nodes: RegionNode) -> str:
     """Where a rule is named `*`, that argument means the rule, without the topics it excludes."""
     rules = [rule for node in nodes for rule in (await node.mirror_rules())["rules"]]
-    return "**" if any(rule["topic"] == "*" and rule.get("exclude") for rule in rules) else "*"
+    return "**" if any(rule["topic"] == "*" and rule["exclude"] for rule in rules) else "*"
 
 
 class TopicsFailover:
@@ -100,7 +100,7 @@ class TopicsFailover:
         ends = [row["offsets"] for row in promotion["not_copied"]]
         unmeasured = {row["topic"] for row in promotion["not_copied"]} >= {*promotion["topics"]}
         self.is_source_silent = unmeasured and {*ends} == {None}
-        pending = promotion.get("taken", [])
+        pending = promotion["taken"]
         taken.names = {*taken.names, *pending}.intersection(promotion["topics"])
         report.names = sorted(taken.names)
         if earlier := {*promotion["topics"]} - taken.names:
@@ -145,7 +145,7 @@ class TopicsFailover:
 
     async def _promote(self, query: str, only: Sequence[str] = ()) -> TopicPromotion:
         order = self._order | {"only": [*only]}
-        return read_promotion(await self._node.post("/mirror/promote" + query, order))
+        return PROMOTION.validate_python(await self._node.post("/mirror/promote" + query, order))
 
     def _held_up(self) -> list[str]:
         """Name the topics that lack more than the last moments."""

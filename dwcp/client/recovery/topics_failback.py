@@ -187,8 +187,7 @@ class TopicsFailback:
         report, options, holdings = self.report, self._options, self._holdings
         direction = {"from": self._survivor.region, "to": self._record.lost}
         fields = options.fields | direction | {"topic": self._pattern, "only": sorted(self.names)}
-        if holdings.outage.left_by_groups:  # release 0.7.0 refuses the field
-            fields["left_topics"] = sorted(holdings.outage.left_by_groups)
+        fields["left_topics"] = sorted(holdings.outage.left_by_groups)
         plan = await self._home.post("/mirror/cutover" + DRY_RUN, fields | {"begin": True})
         readers = {*plan["unmoved"], *holdings.readers(self.names)}
         staying = {name for name in readers if not holdings.is_moved(name)}
@@ -229,10 +228,7 @@ class TopicsFailback:
         """Prove of the topics that no cutover brings home that the home has all their records."""
         holdings, home, source = self._holdings, self._home.region, self._survivor.region
         unplanned = holdings.topics.names.difference(self.report.names)
-        if not holdings.is_known:
-            uncopied = unplanned & holdings.suspect
-        else:
-            uncopied = await self._survivor.uncopied_topics(home, unplanned)
+        uncopied = await self._survivor.uncopied_topics(home, unplanned)
         # A topic that was promoted before its first record was mirrored is as good as new.
         self._begun |= {name: holdings.rules[name] for name in uncopied & holdings.promoted}
         if not (undone := uncopied - holdings.promoted):

@@ -1,7 +1,6 @@
 """The problems of mirrored topics and consumer groups, at the source and at the target. Pure."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from types import MappingProxyType
 from typing import Final
 
 from dwcp.node.health.lateness import as_first_copy
@@ -59,7 +58,7 @@ class TopicHealth:
                 problem = Problem("mirror", ProblemKind.TOPIC_TOO_OLD, Severity.DEGRADED, cause)
                 yield as_first_copy(problem) if _key(row) in gaining else problem
             yield from _risks(name, row)
-        yield from unchecked_topics(rows)
+        yield from _unchecked_topics(rows)
 
 
 def source_down(source: str, error: str) -> Problem:
@@ -74,16 +73,14 @@ def source_down(source: str, error: str) -> Problem:
     )
 
 
-def unchecked_topics(rows: Iterable[TopicRow]) -> Iterator[Problem]:
+def _unchecked_topics(rows: Iterable[TopicRow]) -> Iterator[Problem]:
     """Count the topics that have not been compared with their source yet."""
     if count := sum(row["state"] == STARTING for row in rows):
         cause = f"mirror topics that are not checked yet: {count:,}"
         yield Problem("mirror", ProblemKind.NOT_CHECKED, Severity.UNKNOWN, cause)
 
 
-def unsynced_groups(
-    counts: Iterable[SyncCount], remedies: Mapping[str, str] = MappingProxyType({})
-) -> Iterator[Problem]:
+def unsynced_groups(counts: Iterable[SyncCount], remedies: Mapping[str, str]) -> Iterator[Problem]:
     """Count the consumer groups whose offsets here may be out of date; remedies are by home."""
     for count in counts:
         if count["state"] in ("failed", "unknown"):

@@ -41,7 +41,7 @@ class LogHealth:
                     "service_logs", ProblemKind.LOG_TROUBLE, Severity.WARNING, cause, remedy
                 )
         yield from self._too_old(rows)
-        yield from unchecked_logs(rows)
+        yield from _unchecked_logs(rows)
 
     def _too_old(self, rows: Iterable[LogStatus]) -> list[Problem]:
         now_s = time.monotonic()
@@ -93,7 +93,7 @@ def _has_lost_targets(row: LogStatus) -> bool:
     return is_ours and bool(row["last_index"]) and not row["regions"] and not row["troubles"]
 
 
-def unchecked_logs(rows: Iterable[LogStatus]) -> Iterator[Problem]:
+def _unchecked_logs(rows: Iterable[LogStatus]) -> Iterator[Problem]:
     """Name the logs whose end, here or at a target, is not known."""
     for row in rows:
         peers: list[str] = []

@@ -152,7 +152,7 @@ class Coordinator:
         elif step in AFTER_PROMOTION and self._promoted != record.topics:
             raise InvalidChangeError("step", step.value, "the topics are not promoted yet")
         elif step is not Step.STANDBY and (names := record.unreversed):
-            remedy = f"{min(names)} is not mirrored back yet: use a newer `dwcp`, or reverse it"
+            remedy = f"{min(names)} is not mirrored back yet: repeat the command"
             raise InvalidChangeError("step", step.value, remedy)
         record.needs_handover = self._needs_handover(record, step, tells_source=tells_source)
         record.step, record.waiting = step, request.waiting[:WAITING_MAX]
@@ -206,7 +206,7 @@ class Coordinator:
         if record.needs_handover and step not in UNDOING:
             remedy = (
                 f"{self._source} has recorded this cutover, and must learn of its promotion: "
-                "name a running node there with --source-url, and use `dwcp` 0.5.0 or later"
+                "name a running node there with --source-url"
             )
             raise InvalidChangeError("topic", record.topic, remedy)
         return record.needs_handover

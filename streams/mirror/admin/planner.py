@@ -33,7 +33,6 @@ class Planner:
     def __init__(self, node: Mirror, record: Record, staying: Collection[str] = ()) -> None:
         self.plan = Plan.model_validate(record.to_json())
         self.plan.is_direct = record.source in node.clusters.logs
-        self.plan.settings = []
         rules = match_rules(node.rules.of(record.source), record.topics)
         self.plan.keep_retention = [name for name, rule in rules.items() if rule.keep_retention]
         self._node = node
@@ -169,7 +168,7 @@ class Planner:
         plan = self.plan
         if plan.stranded is Choice.KEEP or all(map(is_changelog, plan.topics)):
             return []
-        internal = {topic["topic"] for row in groups for topic in row.get("internal_topics") or ()}
+        internal = {topic["topic"] for row in groups for topic in row.get("internal_topics", ())}
         tables = {divergence.topic for divergence in plan.divergences if divergence.is_compacted}
         return sorted(filter(is_changelog, internal & tables))
 
@@ -212,7 +211,7 @@ class Planner:
             f"group {row['group']} is a Kafka Streams application, which has processed its input "
             "again: replaying its stranded state and output may count records twice"
             for row in (groups if replayed else ())
-            if any(topic["topic"] in stranded for topic in row.get("internal_topics") or ())
+            if any(topic["topic"] in stranded for topic in row.get("internal_topics", ()))
         )
 
     def _after_failback(self, row: GroupRow, reversals: Mapping[str, Reversal]) -> GroupRow:
@@ -234,13 +233,11 @@ class Planner:
                 if planned.is_reconciled and is_past_shared and wanted < end:
                     plan.held_back.append(
                         f"group {row['group']} has not passed the stranded records of "
-                        f"{entry['topic']}: all nodes of {self._region} need release 0.5.0"
+                        f"{entry['topic']} yet"
                     )
             if not is_resolved:
                 entries.append(entry)
-        internal = [
-            t for t in row.get("internal_topics") or () if t["topic"] not in plan.unreversed
-        ]
+        internal = [t for t in row.get("internal_topics", ()) if t["topic"] not in plan.unreversed]
         row = row | {"partitions": entries, "internal_topics": internal}
         return {**row, **sync_state(row, self._region)}
 
@@ -281,7 +278,7 @@ class Planner:
         for row in (row for row in rows if row["home"] == source):
             if (name := row["group"]) in consumers:
                 plan.problems += group_obstacles(row, self._region)
-                used = (*row["partitions"], *(row.get("internal_topics") or ()))
+                used = (*row["partitions"], *row.get("internal_topics", ()))
                 if others := ", ".join(sorted({entry["topic"] for entry in used} - self._topics)):
                     plan.notes.append(f"group {name} also uses {others}, not cut over here")
             elif row["error"] and not row["partitions"]:

@@ -262,14 +262,6 @@ async def reverse(region: MirrorRegion, order: Order) -> TopicReversal:
     problems = [text for plan in pending for text in plan.problems]
     warnings = [f"{name} is mirrored from {source} already" for name in done]
     warnings += (text for plan in pending for text in plan.settings.warnings)
-    kept = [c for plan in pending if plan.rule.follow_settings for c in plan.settings.kept]
-    if kept and not region.mirror.has_joined:
-        remedy = (
-            "this node has not joined its region, where a release before 0.5.0 would copy "
-            f"{kept[0].setting}={kept[0].new} and could delete records: wait until it is ready, "
-            f"or undo that change in {source}"
-        )
-        raise InvalidChangeError("topic", kept[0].topic, remedy)
     pending = await reverser.with_originals(source, pending)
     if ends_cutover:
         pending = [plan.after_cutover() for plan in pending]

@@ -59,8 +59,8 @@ async def region_ranges(
     plan = cast("EqualRanges", {**ours, "silent": silent, "source": None})
     for answer in answers:
         plan["ranges"] += answer["ranges"]
-        plan["partitions"] += answer.get("partitions", ())
-        plan["topics"] += answer.get("topics", ())
+        plan["partitions"] += answer["partitions"]
+        plan["topics"] += answer["topics"]
     plan["ranges"] += await _failback_ranges(mirror, source, plan["partitions"], only)
     topics = sorted({partition["topic"] for partition in plan["partitions"]})
     try:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
-from typing import Final, Protocol
+from typing import Protocol
 
 from schemas.errors import InvalidChangeError
 from streams.links.io.queries import Json
@@ -10,18 +10,13 @@ from streams.mirror.groups.homes import Homes
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import joined_rows
 from streams.mirror.model.group_rows import GroupOffsets, GroupRow, GroupSurvey
-from streams.mirror.model.older_rows import read_groups, read_topics
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.reports import group_key, joined_groups, sync_state
 from streams.mirror.rights.policy import Hints
 from streams.mirror.status.directions import opposite_topics
 
-# Nodes of 0.6.0 take a sibling whose answers lack these keys for an older one.
-KEEPS_ORIGINALS: Final = "keeps_originals"  # in a node's own status
-IS_BATCH: Final = "is_batch"  # beside a node's own groups
-
 Replies = tuple[list[Json], list[str]]
-"""The answers of nodes of any release, and the names of the nodes that gave none."""
+"""The answers of nodes, and the names of those that gave none."""
 
 
 class MirrorSiblings(Protocol):
@@ -103,7 +98,7 @@ class MirrorRegion:
 
     def joined_topics(self, statuses: Sequence[Json]) -> list[TopicRow]:
         """As `topics`, given the statuses of the siblings."""
-        theirs = [read_topics(status["topics"], self.name) for status in statuses]
+        theirs = [status["topics"] for status in statuses]
         return joined_rows([self.mirror.to_json(), *theirs], self.mirror.status.expected_rows())
 
     def takes_only_own_topics(self, source: str, rows: Sequence[TopicRow]) -> bool:
@@ -137,9 +132,9 @@ class MirrorRegion:
             self.own_groups(patterns, check=check, commit=commit),
             self.siblings.sync_groups(patterns, check=check, commit=commit),
         )
-        theirs = [read_groups(answer["groups"]) for answer in answers]
+        theirs = [answer["groups"] for answer in answers]
         rows = surveyed_groups([ours, *theirs], silent, self.name)
-        slots = self.mirror.slots.union(*(answer.get("slots", ()) for answer in answers))
+        slots = self.mirror.slots.union(*(answer["slots"] for answer in answers))
         return {"groups": rows, "slots": sorted(slots), "silent": silent}
 
     async def own_groups(self, patterns: Sequence[str], **options: bool) -> list[GroupOffsets]:

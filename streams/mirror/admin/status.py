@@ -11,8 +11,8 @@ from streams.mirror.answers.topics import MirrorRules, MirrorStatus, TopicRule
 from streams.mirror.groups.homes import Home, matches
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.group_rows import GroupRow, UnmatchedRule
-from streams.mirror.model.older_rows import read_failover_report
 from streams.mirror.model.readiness_rows import RegionView
+from streams.mirror.model.stored_failovers import read_failover_report
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.reports import group_key, joined_not_synced, unmatched_rules
 from streams.mirror.rules.rule import option_labels
@@ -32,8 +32,8 @@ def mirror_status(
 ) -> MirrorStatus:
     """Join this node's status with that of `others`."""
     region = mirror.settings.region
-    kernels = {name for other in others for name in other.get("batch_kernel", {}).values()}
-    not_synced = [other.get("groups_not_synced", ()) for other in others]
+    kernels = {name for other in others for name in other["batch_kernel"].values()}
+    not_synced = [other["groups_not_synced"] for other in others]
     return {
         "topics": topics,
         "rules": _rules(mirror, region),

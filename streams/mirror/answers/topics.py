@@ -60,7 +60,7 @@ class MirrorRules(TypedDict):
     rules: list[TopicRule]
     homes: list[GroupRule]
     sources: list[str]
-    labels: NotRequired[dict[str, list[str]]]
+    labels: dict[str, list[str]]
     """By `SOURCE/TOPIC`: the options of each rule, as `dwcp mirror list` words them."""
 
 

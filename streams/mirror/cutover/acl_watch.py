@@ -106,7 +106,7 @@ class AclWatch:
         return vanished
 
     async def _ask_peer(self, region: str) -> None:
-        # An older release keeps no ledger, and `DirectSource` follows that of a direct source.
+        # A region may have no link, and `DirectSource` follows the ledger of a direct source.
         with contextlib.suppress(QueryError):
             reply = await self._inspector.queries.ask(region, query_kinds.ADDED_ACLS, {})
             for key, value in reply["settings"]:

@@ -1,6 +1,6 @@
 """The answers of a cutover's routes, except its `Plan`. Pure."""
 
-from typing import Any, Final, NotRequired
+from typing import Final, NotRequired
 
 from pydantic import BaseModel, TypeAdapter
 from typing_extensions import TypedDict
@@ -32,7 +32,7 @@ class TopicPromotion(_Order):
 
     promoted: bool
     not_copied: list[NotCopied]
-    taken: NotRequired[list[str]]
+    taken: list[str]
     """Those of `topics` that were not in service here before this request."""
     restored: NotRequired[dict[str, dict[str, str]]]
     """The settings that each topic has got back."""
@@ -62,16 +62,6 @@ PROMOTION: Final = TypeAdapter(TopicPromotion)
 REVERSAL: Final = TypeAdapter(TopicReversal)
 
 
-def read_promotion(answer: dict[str, Any]) -> TopicPromotion:
-    """Take the answer of any release."""
-    return PROMOTION.validate_python({"notes": []} | answer)
-
-
-def read_reversal(answer: dict[str, Any]) -> TopicReversal:
-    """Take the answer of any release."""
-    return REVERSAL.validate_python({"notes": [], "held_up": [], "settings": []} | answer)
-
-
 class HandoverAnswer(BaseModel):
     """Of `POST /mirror/handover`.
 
@@ -91,8 +81,7 @@ class TableProof(BaseModel):
     """The compacted partitions of a failback, as `topic/number`; `unknown` has the reasons.
 
     Attributes:
-        unfinished: Those of `unknown` that only need more time. Release 0.5.0 cannot go on with
-            them, and leaves this out.
+        unfinished: Those of `unknown` that only need more time.
     """
 
     equal: list[str] = []

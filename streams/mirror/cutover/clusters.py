@@ -62,7 +62,7 @@ class Clusters:
         if "acls" not in reply:
             return None
         acls = [Acl(Resource(resource), *fields) for resource, *fields in reply["acls"]]
-        return Authorizer(acls, reply["is_open"], reply["principal"], reply.get("uses_iam", False))
+        return Authorizer(acls, reply["is_open"], reply["principal"], reply["uses_iam"])
 
     async def policy(self, region: str, hints: Hints) -> Policy:
         """Return a cluster's present policy; errors name the region."""
@@ -80,11 +80,10 @@ class Clusters:
         if region not in self.logs:
             query = {"topics": [*topics], "skipped": [*skipped]}
             reply = await self._inspector.queries.ask(region, query_kinds.CONSUMERS, query)
-            rows = reply.get("offsets", {})  # 0.3.0 tells none, and skips no group
+            rows = reply["offsets"]
             return {
-                name: Consumer(has_members, names, {(t, p): at for t, p, at in rows.get(name, ())})
+                name: Consumer(has_members, names, {(t, p): at for t, p, at in rows[name]})
                 for name, (has_members, names) in reply["groups"].items()
-                if name not in skipped
             }
         async with self.logs[region].consumer_groups() as kafka:
             listed = {n: group for n, group in (await kafka.listed()).items() if n not in skipped}
@@ -142,7 +141,7 @@ class Clusters:
         return authorizer._replace(acls=visible)._asdict()
 
     async def _answer_consumers(self, _peer: str, query: Json) -> Json:
-        groups = await self.consumers(self.region, query["topics"], {*query.get("skipped", ())})
+        groups = await self.consumers(self.region, query["topics"], {*query["skipped"]})
         return {
             "groups": {name: (group.has_members, group.topics) for name, group in groups.items()},
             "offsets": {

@@ -80,8 +80,6 @@ class Failback:
             reply = await self._inspector.queries.ask(source, query_kinds.PROMOTED, query)
         except QueryError as error:
             return Returning(error=str(error))
-        if "promoted_ms" not in reply:
-            return Returning(error=f"{source} runs a release before 0.4.0")
         promoted_ms, rule_of = reply["promoted_ms"], self._store.rules.rule_of
         also_here = [n for n in promoted_ms if (rule := rule_of(source, n)) and rule.promoted]
         ours_ms = await self._reverser.mirrored_ms(source, also_here)
@@ -89,7 +87,7 @@ class Failback:
             positions = await self._reverser.positions(source)
             done = await self._reverser.stored(source, topics, rows, positions)
             topics = [name for name in topics if name not in done]
-        taken_back = match_rules(self._store.rules.of(source), reply.get("taken_back", ()))
+        taken_back = match_rules(self._store.rules.of(source), reply["taken_back"])
         topics = sorted({*topics, *(name for name in taken_back if taken_back[name].promoted)})
         return Returning(topics, reply["deleted"], reply["others"])
 
@@ -261,7 +259,7 @@ class Failback:
     @staticmethod
     def _with_reversal(plan: Plan, planned: ReversalPlan) -> dict[str, Reversal]:
         name = planned.rule.topic
-        plan.settings = [*(plan.settings or ()), *planned.settings.changes]
+        plan.settings += planned.settings.changes
         plan.notes += filter(None, [planned.settings.error])
         if planned.settings.blocker:
             plan.problems.append(planned.settings.blocker)

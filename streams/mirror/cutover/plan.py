@@ -19,7 +19,7 @@ from streams.mirror.stranded.model import APPENDING, Choice, Divergence
 
 PROMOTING_MS: Final = 60_000  # for which the promotion of a killed command may still succeed
 ANYWAY: Final = "to cut over anyway, add --accept-warnings"
-# The command of release 0.4.0 recognises this text, so it cannot be reworded.
+# The command of 0.8.0 recognises this text, so it cannot be reworded.
 CHOOSE: Final = "records are stranded: add --stranded replay, or --stranded skip"
 KEYS_MAY_RETURN: Final = "DeletedKeysMayReturn"
 STRANDED_EXPIRED: Final = "StrandedExpired"  # a risk that only plans know, and status does not
@@ -179,7 +179,7 @@ class Record(Options):
         return cls.model_validate(fields | {"stranded": choice})
 
     def to_stored(self) -> dict[str, Any]:
-        """Release 0.4.0 cannot read `merge`, and ignores choices by topic: it has to ask again."""
+        """With `merge` or with choices by topic, the choice is stored as `stranded_default`."""
         fields = self.to_json()
         if self.stranded is Choice.MERGE or self.stranded_topics:
             fields |= {"stranded": None, "stranded_default": fields["stranded"]}
@@ -225,7 +225,7 @@ class Plan(Record):
         held_back: Groups whose synced offsets have yet to pass the stranded records.
         tables_in_doubt: What an earlier command has promoted, and not found equal.
         is_direct: The target's node can change the source cluster itself.
-        settings: What `standby` does to the topics here; None from a release before 0.5.0.
+        settings: What `standby` does to the topics here.
         keep_retention: The topics whose rules have that option, which the mirror back inherits.
     """
 
@@ -246,7 +246,7 @@ class Plan(Record):
     grants: list[AclRow] = []
     tables_in_doubt: list[str] = []
     is_direct: bool = False
-    settings: list[SettingChange] | None = None
+    settings: list[SettingChange] = []
     keep_retention: list[str] = []
 
     def add_risk(self, topic: str, risk: Problem) -> None:

@@ -191,7 +191,7 @@ class Rehearsal:
             settings = (await inspector.describe(inspector.region, here.topic))["settings"]
             self._compacted[here.topic] = "compact" in settings.get("cleanup.policy", "")
         is_compacted = self._compacted[here.topic]
-        logs = LogPair(inspector, self._source, at_source[:2], here.topic, needs_keys=is_compacted)
+        logs = LogPair(inspector, self._source, at_source[:2], here.topic)
         unread = await logs.theirs(at_source, RECORDS_AHEAD)
         ahead = await logs.ours(here, 2 * RECORDS_AHEAD)
         outcome = outcome_of(unread, ahead, is_compacted=is_compacted)

@@ -149,7 +149,7 @@ class Report(BaseModel, validate_by_name=True, serialize_by_alias=True):
     def of(cls, plan: Plan) -> "Report":
         """Begin a report."""
         report = cls.model_validate(plan.model_dump(exclude={"stranded", "waiting", "settings"}))
-        report.settings = sorted(plan.settings or (), key=lambda change: change.topic)
+        report.settings = sorted(plan.settings, key=lambda change: change.topic)
         if plan.divergences:
             records = sum(divergence.records for divergence in plan.divergences)
             default = plan.choice

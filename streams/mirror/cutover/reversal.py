@@ -114,7 +114,7 @@ class Reverser(Handovers):
         """
         region = self.inspector.region
         reply = await self.inspector.queries.ask(source, query_kinds.PROMOTED, {"pattern": text})
-        reply["topics"] = sorted({*reply["topics"], *reply.get("taken_back", ())})
+        reply["topics"] = sorted({*reply["topics"], *reply["taken_back"]})
         if only:
             reply = {key: sorted({*reply[key]} & {*only}) for key in ("topics", "mirrored")}
         if reply["mirrored"]:
@@ -139,13 +139,13 @@ class Reverser(Handovers):
         """
         reply = await self.inspector.queries.ask(source, query_kinds.HANDOVER, {"topic": topic})
         rule = self._rule(source, topic, reply["options"])
-        planned_ms = max(wall_ms(), reply.get("mirrored_ms", 0) + 1)
+        planned_ms = max(wall_ms(), reply["mirrored_ms"] + 1)
         descriptions = await self._log.inspect_topics([topic])
         as_new = ReversalPlan(rule, Reversal(reply["topic_id"], "", [], planned_ms), [])
         if not descriptions:
             return as_new
         home = described(descriptions, topic)
-        if reply.get("is_taken_back"):
+        if reply["is_taken_back"]:
             ours = await self._describe_handover(source, topic)
             if ours["mirrored_ms"] > reply["mirrored_ms"]:
                 reply |= await self._from_own_positions(source, home, ours, reply["topic_id"])
@@ -163,7 +163,7 @@ class Reverser(Handovers):
         if not (partitions or _is_related(home, reply)):
             return as_new
         earlier = self._rules.reversals.get(rule.key)
-        was_standby = reply.get("is_original", False) and (earlier is None or earlier.was_standby)
+        was_standby = reply["is_original"] and (earlier is None or earlier.was_standby)
         reversal = Reversal(
             reply["topic_id"], home.info.topic_id, partitions, planned_ms, was_standby
         )
@@ -214,7 +214,7 @@ class Reverser(Handovers):
         ours = await self.inspector.describe(region, rule.topic)
         try:
             theirs = await self.inspector.describe(rule.source, rule.topic)
-        except QueryError as error:  # release 0.2.0 lacks the query
+        except QueryError as error:  # before the promotion, there may be no route back
             text = f"the changes to the settings of {rule.topic} in {region} are unknown: {error}"
             return SettingsPreview(error=text)
         return preview_settings(region, rule, ours, theirs)
@@ -240,7 +240,7 @@ class Reverser(Handovers):
             )
         turns = asyncio.Semaphore(CONCURRENCY)
         ids, earlier = (reply["topic_id"], home.info.topic_id), self._rules.reversals.get(rule.key)
-        age_ms = wall_ms() - reply.get("mirrored_ms", 0)
+        age_ms = wall_ms() - reply["mirrored_ms"]
         is_old = may_have_lost_tombstones(home.effective_settings, age_ms)
 
         async def plan_partition(number: int) -> ReversedPartition:
@@ -256,7 +256,7 @@ class Reverser(Handovers):
                     planned = last_plan or ReversedPartition(handover.promoted_end, end, end, 0)
                     return planned._replace(handover=handover.identity, superseded=None)
                 planned = await self._plan_partition(source, home, number, handover)
-                is_in_doubt = number in reply.get("tables_in_doubt", ())
+                is_in_doubt = number in reply["tables_in_doubt"]
                 if is_old and not is_in_doubt:
                     is_in_doubt = await self._is_thinned((topic, number), planned)
             superseded = None if position is None else position.standing
@@ -301,7 +301,7 @@ class Reverser(Handovers):
             for row in rows
             if row["from"] == source
             for entry in row["partitions"].values()
-            if entry.get("cause") in (Cause.UNKNOWN_POSITION, Cause.FINDING_START)
+            if entry["cause"] in (Cause.UNKNOWN_POSITION, Cause.FINDING_START)
         }
         # After a restore, the rule and its positions are those of the topic that was lost.
         for row in await self.inspector.partitions(source, topics):
@@ -327,7 +327,7 @@ class Reverser(Handovers):
             return False
         if last_plan is not None and last_plan.handover == handover.identity:
             return not last_plan.supersedes(position.standing)
-        # A takeover or an older release has placed it, or it is from before the topic last left.
+        # A takeover or a plan of 0.2.0 has placed it, or it is from before the topic last left.
         is_intact = await self._diverged_at(tp, position.target_end) is None
         return is_intact and position.target_end.offset > handover.home_end
 

@@ -78,8 +78,7 @@ def preview_settings(region: str, rule: Rule, ours: Json, theirs: Json) -> Setti
 
 def _description(name: str, described: Json) -> TopicDescription:
     effective = described["settings"]
-    # Before 0.5.0 a peer does not say which are defaults, so more changes may be listed than made.
-    origins = described.get("setting_sources", dict.fromkeys(effective, SettingSource.TOPIC))
+    origins = described["setting_sources"]
     sources = {setting: SettingSource(origin) for setting, origin in origins.items()}
     listed = {
         setting: value

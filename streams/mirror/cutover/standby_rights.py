@@ -38,7 +38,7 @@ def standby_topics(rows: Iterable[TopicRow], source: str) -> list[TopicRow]:
         row
         for row in rows
         if row["from"] == source
-        and row.get("cause") != Cause.PROMOTED
+        and row["cause"] != Cause.PROMOTED
         and not row["topic"].startswith(RESERVED)
     ]
 
@@ -105,9 +105,7 @@ class StandbyRights:
             if entry["region"] == self._clusters.region
         )
         written = frozenset(
-            row["topic"]
-            for row in topics
-            if any(p.get("offset") for p in row["partitions"].values())
+            row["topic"] for row in topics if any(p["offset"] for p in row["partitions"].values())
         )
         scope = Scope(frozenset(names), frozenset(row["group"] for row in groups), written)
         result = self._compare(policies.source, policies.target, scope, policies.hints)

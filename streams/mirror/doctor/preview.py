@@ -199,8 +199,8 @@ class Preview:
         report = self._report
         if problem := topic.refusal or topic.blocker or topic.check_error:
             report.add(problem.cause, f"{topic.name}: {problem.text}")
-        if topic.rule.follow_acls and (topic.source_acl_error or topic.acl_error):
-            end = "source" if topic.source_acl_error else "target"
+        if topic.rule.follow_acls and (topic.source.acl_error or topic.acl_error):
+            end = "source" if topic.source.acl_error else "target"
             report.notes.append(f"changes to ACLs are unknown: those of the {end} cannot be read")
         if plan is None:
             return

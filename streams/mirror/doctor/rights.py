@@ -35,6 +35,6 @@ def target_rights(
     offset_topics = {topic.rule.mm2_offsets for topic in topics if topic.has_records} - {""}
     yield from (Access("topic", name, ("READ",)) for name in sorted(offset_topics))
     yield from (Access("group", row["group"], ("READ",)) for row in report.groups)
-    unplanned = (t for t in topics if t.refusal or t.blocker or t.source_acl_error or t.acl_error)
+    unplanned = (t for t in topics if t.refusal or t.blocker or t.source.acl_error or t.acl_error)
     if any(t.rule.follow_acls for t in unplanned) or any(c.change == "acl" for c in report.changes):
         yield Access("cluster", "", ("ALTER",))

@@ -217,10 +217,7 @@ class HomeGroups:
         groups = {
             name: self._visible_to(peer, group)
             for name, group in self.groups.items()
-            if self._polls(name, share)
-            and self._reader.is_selected(name, patterns)
-            # An older peer would take our own groups for consumers that cannot move.
-            and (group.protocol != OWN or query.get("knows_protocols"))
+            if self._polls(name, share) and self._reader.is_selected(name, patterns)
         }
         groups = self._select(groups, patterns)
         report = self._reports.changes(groups, query["versions"], is_complete="*" in patterns)

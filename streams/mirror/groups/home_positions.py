@@ -55,33 +55,31 @@ class HomeGroup(NamedTuple):
     """A group at its home; with members, it may have committed more since.
 
     Attributes:
-        protocol: Kafka's protocol type; None if its home runs a release that does not tell.
+        protocol: Kafka's protocol type.
         other_topics: Origin region and topic of the progress that `positions` does not hold.
         has_joined: `has_members` stands for members, not only for an open transaction.
-        internal_topics: Of a Kafka Streams application; None if its home's release does not tell.
+        internal_topics: Of a Kafka Streams application.
     """
 
     has_members: bool
     positions: Mapping[Origin, HomePosition] = {}
     error: str = ""
-    protocol: str | None = ""
+    protocol: str = ""
     other_topics: tuple[tuple[str, str], ...] = ()
     has_joined: bool = False
-    internal_topics: tuple[InternalTopic, ...] | None = None
+    internal_topics: tuple[InternalTopic, ...] = ()
 
     def reads_only_copies_of(self, region: str) -> bool:
         """Tell whether all its offsets were left out for being on mirror topics of a region."""
         return self.protocol != "share" and {at for at, _ in self.other_topics} == {region}
 
     def why_not_synced(self, home: str, region: str, is_mirrored: IsMirrored) -> dict[str, Any]:
-        """Explain a group without positions to `region`, by one of three keys of its row.
+        """Explain a group without positions to `region`, by one of two keys of its row.
 
-        With `error`, progress would be lost; with `left_out`, none; with `doubt`, nobody knows.
+        With `error`, progress would be lost; with `left_out`, none.
         """
         if self.positions or self.error or (self.other_topics and home == region):
             return {}
-        if self.protocol is None:
-            return {"doubt": f"it has no offsets, or is a share group: upgrade {home} to tell"}
         lost = [t for at, t in self.other_topics if at == region or is_mirrored(at, t)]
         if self.protocol == "share" and lost:
             return {
@@ -122,16 +120,14 @@ class HomeGroup(NamedTuple):
             Origin(*origin): HomePosition(*_FIELDS(fields))
             for origin, fields in report["positions"]
         }
-        others = (*((region, topic) for region, topic in report.get("other_topics", ())),)
-        internal = report.get("internal_topics")
         return cls(
             report["has_members"],
             positions,
             report["error"],
-            report.get("protocol"),
-            others,
-            report.get("has_joined", False),
-            None if internal is None else (*(InternalTopic(*topic) for topic in internal),),
+            report["protocol"],
+            tuple((region, topic) for region, topic in report["other_topics"]),
+            report["has_joined"],
+            tuple(InternalTopic(*topic) for topic in report["internal_topics"]),
         )
 
 
@@ -146,12 +142,11 @@ def merge_replies(replies: Iterable[Mapping[str, HomeGroup]]) -> dict[str, HomeG
         for origin, position in group.positions.items():
             if position.is_owner or origin not in positions:
                 positions[origin] = position
-        lists = [g.internal_topics for g in (before, group) if g.internal_topics is not None]
-        merged[name] = (before if group.protocol is None else group)._replace(
+        merged[name] = group._replace(
             has_members=before.has_members or group.has_members,
             positions=positions,
             error=before.error or group.error,
             has_joined=before.has_joined or group.has_joined,
-            internal_topics=(*sorted(set().union(*lists)),) if lists else None,
+            internal_topics=tuple(sorted({*before.internal_topics, *group.internal_topics})),
         )
     return merged

@@ -40,10 +40,7 @@ class RemoteGroups:
     async def fetch(
         self, region: str, patterns: Sequence[str], *, is_fresh: bool, busy: Sequence[str] = ()
     ) -> dict[str, HomeGroup]:
-        """Return a region's groups; it first reads the `busy` ones or, with `is_fresh`, all.
-
-        Releases up to 0.6.0 ignore `busy`, and answer from their last poll.
-        """
+        """Return a region's groups; it first reads the `busy` ones or, with `is_fresh`, all."""
         asked_s = now_s()
         queried = await self._query(region, patterns, is_fresh=is_fresh, busy=busy)
         if queried is None:
@@ -62,7 +59,7 @@ class RemoteGroups:
     ) -> dict[str, HomeGroup] | None:
         known = self._replies[region]
         arguments = {"patterns": patterns, "is_fresh": is_fresh, "versions": [*known]}
-        arguments["knows_protocols"] = True
+        arguments["knows_protocols"] = True  # else a home of 0.8.0 leaves out DWCP's own groups
         if busy:
             arguments["busy"] = busy
         replies = await self._queries.ask_all(region, query_kinds.GROUPS, arguments, ANSWER_S)
@@ -78,7 +75,7 @@ class RemoteGroups:
 
 
 def _lacks_a_share(replies: Sequence[Json]) -> bool:
-    shares = {Share(*reply["share"]) for reply in replies if reply.get("share")}
+    shares = {Share(*reply["share"]) for reply in replies if reply["share"]}
     return any(
         share._replace(number=(share.number + 1) % share.total) not in shares for share in shares
     )
@@ -86,7 +83,7 @@ def _lacks_a_share(replies: Sequence[Json]) -> bool:
 
 def _report(reply: Json, known: Mapping[str, _Report]) -> _Report:
     """Apply a reply to the earlier one that it builds on."""
-    groups = dict(known.get(reply.get("base", ""), {}))
-    for name in reply.get("removed", ()):
+    groups = dict(known.get(reply["base"], {}))
+    for name in reply["removed"]:
         groups.pop(name, None)
     return groups | {name: HomeGroup.from_json(group) for name, group in reply["groups"].items()}

@@ -46,7 +46,7 @@ def _obstacles(row: GroupRow, region: str) -> Iterator[str]:
     unmirrored = {entry["topic"] for entry in row["partitions"] if not entry["target"]}
     for name in sorted(unmirrored):
         yield f"it reads {name}, which is not mirrored to {region}"
-    for topic in row.get("internal_topics") or ():
+    for topic in row.get("internal_topics", ()):
         if topic["error"]:
             yield f"its Kafka Streams topic {topic['topic']} {topic['error']}"
     if region in row["members_in"]:

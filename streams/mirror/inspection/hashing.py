@@ -22,7 +22,6 @@ class Ignored(StrEnum):
     NONE = "none"
     REGISTERED = "registered"  # those of the topic's subjects, in either region
     POSSIBLE = "possible"  # all that looks like one, because a registry cannot be asked
-    LEGACY = "legacy"  # the same, but it also confuses keys, as releases before 0.6.0 do
 
 
 class Hashing(NamedTuple):
@@ -33,10 +32,8 @@ class Hashing(NamedTuple):
     value_ids: frozenset[int] = frozenset()
 
     @classmethod
-    def from_json(cls, fields: Mapping[str, Any] | None) -> "Hashing":
-        """Read `to_json`. Releases before 0.6.0 send none."""
-        if fields is None:
-            return LEGACY
+    def from_json(cls, fields: Mapping[str, Any]) -> "Hashing":
+        """Read `to_json`."""
         ignored = Ignored(fields["ignored"])
         return cls(ignored, frozenset(fields["key_ids"]), frozenset(fields["value_ids"]))
 
@@ -86,14 +83,13 @@ class Hashing(NamedTuple):
     def _counted(self, data: bytes, ids: Collection[int]) -> bytes:
         if self.ignored is Ignored.NONE:
             return data
-        if self.ignored is not Ignored.REGISTERED:
+        if self.ignored is Ignored.POSSIBLE:
             return without_id(data)
         return _SOME_ID + without_id(data) if leading_id(data) in ids else data
 
 
 WHOLE: Final = Hashing(Ignored.NONE)
 WITHOUT_POSSIBLE_IDS: Final = Hashing(Ignored.POSSIBLE)
-LEGACY: Final = Hashing(Ignored.LEGACY)
 
 
 def short_hash(data: bytes) -> bytes:

@@ -146,7 +146,7 @@ class Inspector:
         }
         reply = await self.queries.ask(region, query_kinds.WINDOW, query)
         window = Window([Digest(*fields) for fields in reply["records"]], reply["unread_offsets"])
-        return window, Hashing.from_json(reply.get("hashing"))
+        return window, Hashing.from_json(reply["hashing"])
 
     async def own_window(self, range_: LogRange, limit: int, hashing: Hashing) -> Window:
         """Return a `window` of this region."""
@@ -336,8 +336,8 @@ class Inspector:
 
     async def _answer_window(self, peer: str, query: Json) -> Json:
         range_ = _range_of(query)
-        hashing = Hashing.from_json(query.get("hashing"))
-        if query.get("is_proposal"):
+        hashing = Hashing.from_json(query["hashing"])
+        if query["is_proposal"]:
             hashing = await self.add_own_ids(peer, range_.topic, hashing)
         window = await self.own_window(range_, min(query["limit"], RECORDS_MAX), hashing)
         return window._asdict() | {"hashing": hashing.to_json()}

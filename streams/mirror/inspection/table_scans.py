@@ -16,7 +16,7 @@ from connectors.log import LogRecord
 from connectors.timing import now_s
 from schemas.errors import LogUnavailableError
 from streams.links.io.queries import Json
-from streams.mirror.inspection.hashing import LEGACY, Hashing
+from streams.mirror.inspection.hashing import Hashing
 from streams.mirror.inspection.inspector import Inspector, LogRange
 from streams.mirror.inspection.table_sum import TablePass, TableSum, Terms, key_hash
 from streams.mirror.protocol import query_kinds
@@ -147,10 +147,7 @@ class TableAnswers:
     def __init__(self, inspector: Inspector) -> None:
         self._read = partial(own_records, inspector)
         self._scans = Unfinished[TableScan]()
-        self.handlers = {
-            query_kinds.TABLE_SUM: self._answer,
-            query_kinds.TABLE: self._answer_legacy,
-        }
+        self.handlers = {query_kinds.TABLE_SUM: self._answer}
 
     async def _answer(self, peer: str, query: Json) -> Json:
         topic, partition, start, end = query["range"]
@@ -163,8 +160,3 @@ class TableAnswers:
         if total is None:
             self._scans.keep(key, scan)
         return {"sum": total}
-
-    async def _answer_legacy(self, _peer: str, query: Json) -> Json:
-        whole = LogRange(query["topic"], int(query["partition"]), 0)
-        scan = TableScan(self._read, whole, Terms(LEGACY, query["since_ms"]))
-        return {"sum": await scan.advance(math.inf)}  # the query's own timeout ends it

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from connectors.log import LogRecord
-from streams.mirror.inspection.hashing import LEGACY, Hashing, short_hash
+from streams.mirror.inspection.hashing import Hashing, short_hash
 
 ENTRIES_MAX: Final = 4_000_000  # of one pass
 BUCKETS: Final = 256  # only one of them at a time becomes a dictionary, which is ten times larger
@@ -56,14 +56,13 @@ class TablePass:
     def add(self, records: Iterable[LogRecord]) -> None:
         """Take the log's next records."""
         hashing, since_ms, left_out = self._terms
-        confuses_keys = hashing == LEGACY
         for _, time_ms, key, value, _ in records:
             if key is None:
                 continue
             counted = hashing.key(key)
             shared = short_hash(counted)
             # For Kafka, keys that differ only in their schema id are two keys.
-            own = int.from_bytes(shared if counted == key or confuses_keys else short_hash(key))
+            own = int.from_bytes(shared if counted == key else short_hash(key))
             if not self._first <= own < self._end:
                 continue
             entry = _NO_VALUE

@@ -1,8 +1,8 @@
 """Compares a compacted partition of two regions as tables: the last value of each key.
 
 Compaction leaves different records in each log, so the logs themselves cannot be compared. Each
-region sums up its own table, and only the sums cross the link. The sums of releases before 0.6.0
-confuse binary keys, so such a region sends its records instead.
+region sums up its own table, and only the sums cross the link. Where a registry cannot be asked
+for its schema ids, the other region sends its records instead.
 """
 
 import asyncio

@@ -229,14 +229,7 @@ class Takeover:
 
     def _logs(self, partition: Partition) -> LogPair:
         topic = partition.topic
-        is_compacted = topic.tombstone_ms is not None
-        return LogPair(
-            self._inspector,
-            topic.rule.source,
-            partition.tp,
-            topic.target_name,
-            needs_keys=is_compacted,
-        )
+        return LogPair(self._inspector, topic.rule.source, partition.tp, topic.target_name)
 
     async def _tail(
         self, logs: LogPair, range_: LogRange, *, has_times: bool

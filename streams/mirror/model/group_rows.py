@@ -1,7 +1,6 @@
 """The offset sync of consumer groups, as nodes, commands and HTTP clients exchange it. Pure.
 
-Class names and docstrings are published in the OpenAPI description. Read another node's rows with
-`older_rows`.
+Class names and docstrings are published in the OpenAPI description.
 """
 
 from enum import StrEnum
@@ -95,8 +94,7 @@ class _StandbyFindings(TypedDict, total=False):
     moving_in: list[str]
     """Regions where its offsets move although it has no members."""
     unwatched_in: list[str]
-    internal_topics: list[StreamsTopic] | None
-    """Null if its home runs a release that does not name them."""
+    internal_topics: list[StreamsTopic]
     age_s: float | None
     """Age of the last answer of a silent home."""
     is_stored: bool
@@ -119,6 +117,7 @@ class GroupOffsets(_StandbyFindings):
     left_out: str
     """Why it has nothing to sync."""
     doubt: str
+    """Empty. Commands of 0.8.0 look for it."""
 
 
 class SyncCount(TypedDict):

@@ -132,7 +132,7 @@ def loop_text(loop: Loop, topic: str) -> str:
 
 def is_standby_refusal(refusal: str, region: str) -> bool:
     """Tell whether a source refuses a topic because it mirrors that topic from our region."""
-    return refusal.startswith(f"it is a copy of a topic of {region}:")  # as every release says
+    return refusal.startswith(f"it is a copy of a topic of {region}:")  # 0.8.0 matches it too
 
 
 def standby_text(refusal: str, topic: str, source: str, region: str) -> str:

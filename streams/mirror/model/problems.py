@@ -1,8 +1,8 @@
 """Why a partition is not being mirrored, and what an operator can do about it. Pure.
 
-A problem is stored and sent as the text `Cause: what happened`, which every release reads. Only
-this module takes such a text apart, so elsewhere no decision depends on its wording. The numbers in
-a warning are read by the module that writes them: `positions.overruns` or `registry.kept_ids`.
+A problem is stored and sent as the text `Cause: what happened`. Only this module takes such a text
+apart, so elsewhere no decision depends on its wording. The numbers in a warning are read by the
+module that writes them: `positions.overruns` or `registry.kept_ids`.
 """
 
 import re
@@ -13,7 +13,7 @@ from schemas.errors import DwcpError, LogUnavailableError
 from schemas.log_trouble import HINT
 from streams.mirror.model.seams import TABLES_IN_DOUBT
 
-# Older releases write and match these, so they cannot be reworded.
+# Stored warnings have these, so they cannot be reworded.
 _CAUSE: Final = re.compile(r"([A-Z]\w*): ")
 _DELETE: Final = "; delete "
 
@@ -120,7 +120,7 @@ class Cause(StrEnum):
     under that id. Correct the cause, and rebuild."""
 
 
-# The cause with which a source of any release says that none of its brokers lists topics.
+# The cause with which a source says that none of its brokers lists topics.
 NO_BROKER: Final = LogUnavailableError().reason
 # The stored position no longer says what the mirror topic lacks.
 POSITION_LOST: Final = frozenset(

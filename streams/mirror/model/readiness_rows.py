@@ -1,7 +1,6 @@
 """What regions report for readiness, and the result. Pure.
 
-Class names and docstrings are published in the OpenAPI description. Read another node's view with
-`older_rows`.
+Class names and docstrings are published in the OpenAPI description.
 """
 
 from collections.abc import Iterable
@@ -240,8 +239,7 @@ class RegionView(_Findings):
     """Why groups that are not synced may have gone unnoticed, by source."""
     home_regions: list[str]
     rights: list[StandbyPermissions]
-    services: ServiceView | None
-    """Null if its release does not report them."""
+    services: ServiceView
 
 
 class TopicReadiness(BriefTopic):

@@ -38,7 +38,7 @@ class Seam(NamedTuple):
 
 
 class Standing(NamedTuple):
-    """What tells a position from any that follows it; every release that reverses stores these."""
+    """What tells a position from any that follows it."""
 
     offset: int
     target_end: tuple[int, int] | None
@@ -122,7 +122,7 @@ class ReversedPartition(NamedTuple):
 COPIED_WHOLE: Final = ReversedPartition(0, 0, 0, 0, handover=(0, -1), is_reconciled=True)
 """Holds the stray writes of a partition that was empty or missing, and so has no seam."""
 
-_RELEASED_FIELDS: Final = 5  # release 0.2.0 refuses a partition that has more
+_FIRST_FIELDS: Final = 5  # of a partition are stored in `partitions`, the rest in `identities`
 
 
 class Reversal(NamedTuple):
@@ -156,8 +156,8 @@ class Reversal(NamedTuple):
     def to_json(self) -> dict[str, Any]:
         """Return it as JSON values."""
         return self._asdict() | {
-            "partitions": [partition[:_RELEASED_FIELDS] for partition in self.partitions],
-            "identities": [partition[_RELEASED_FIELDS:] for partition in self.partitions],
+            "partitions": [partition[:_FIRST_FIELDS] for partition in self.partitions],
+            "identities": [partition[_FIRST_FIELDS:] for partition in self.partitions],
         }
 
     @classmethod
@@ -169,7 +169,7 @@ class Reversal(NamedTuple):
             fields.get("identities", ())[: len(partitions)]
         ):
             identity = (handover and (*handover,), superseded and Standing.from_json(superseded))
-            row = (*partitions[number][:_RELEASED_FIELDS], *identity, *flags)
+            row = (*partitions[number][:_FIRST_FIELDS], *identity, *flags)
             partition = ReversedPartition(*row[: len(ReversedPartition._fields)])
             strays = tuple(StrayWrites(*stray) for stray in partition.strays)
             partitions[number] = partition._replace(strays=strays)

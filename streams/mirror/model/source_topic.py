@@ -14,7 +14,7 @@ MAX_BYTES: Final = "max.message.bytes"
 
 
 class SourceTopic(NamedTuple):
-    """An entry in the source's list of topics. Release 0.2.0 sends only the first four fields.
+    """An entry in the source's list of topics.
 
     Attributes:
         refusal: Why the source does not serve it.

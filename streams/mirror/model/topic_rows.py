@@ -1,7 +1,7 @@
 """The status of topics and partitions, as nodes, commands and HTTP clients exchange it. Pure.
 
 Class names and docstrings are published in the OpenAPI description. States and causes are plain
-strings, because a later release may add some. Read another node's rows with `older_rows`.
+strings, because a later release may add some.
 """
 
 from typing import NotRequired

@@ -305,9 +305,7 @@ class GroupCarrier:
             before = synced.get(carried.tp)
             if commit is None or carried.may_rewind or _may_replace(commit.offset, before, now):
                 reached[carried.tp] = now
-                # An older home reports no metadata, which is no reason to erase it.
-                is_known = carried.home.name or commit is None or commit.offset != now.offset
-                if is_known and commit != (now.offset, carried.home.metadata):
+                if commit != (now.offset, carried.home.metadata):
                     changes[carried.tp] = GroupCommit(now.offset, carried.home.metadata)
         offsets = {tp: commit.offset for tp, commit in changes.items()}
         metadata = {tp: commit.metadata for tp, commit in changes.items()}

@@ -151,7 +151,7 @@ class GroupSync:
             (r.home, topic, arrival)
             for r in results
             if r.is_known
-            for topic, arrival in zip(r.internal_topics, r.arrivals or (), strict=True)
+            for topic, arrival in zip(r.internal_topics, r.arrivals, strict=True)
         ]
         await asyncio.gather(
             check_move(self._translator.inspector, partitions), self._state_check.check(topics)
@@ -454,9 +454,9 @@ class GroupSync:
         is_known = home not in self.remote.silent
         result = GroupResult(name, home, is_known, members_in, error, partitions, count)
         internal = group.internal_topics
-        arrivals = None if internal is None else [*map(self._state_check.by_rules, internal)]
+        arrivals = [*map(self._state_check.by_rules, internal)]
         reason = group.why_not_synced(home, self._region, self._is_mirrored)
-        result = result._replace(internal_topics=internal or (), arrivals=arrivals, **reason)
+        result = result._replace(internal_topics=internal, arrivals=arrivals, **reason)
         return result._replace(state=sync_state(result.to_json(), self._region)["state"])
 
     def _watch_here(
@@ -477,7 +477,7 @@ class GroupSync:
             "members_in": [self._region] if group.has_members else [],
             "error": reasons.get("error", group.error),
             "left_out": reasons.get("left_out", ""),
-            "doubt": reasons.get("doubt", ""),
+            "doubt": "",
             "partitions": [
                 group.positions[origin].to_row(origin)
                 for origin in group.offsets

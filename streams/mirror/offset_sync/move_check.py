@@ -45,7 +45,7 @@ async def _check(inspector: Inspector, region: str, carried: Carried) -> None:
     range_there = LogRange(home.name, carried.tp[1], position_there - OFFSETS_BEHIND, end_there)
     range_here = LogRange(*carried.tp, position_here - OFFSETS_BEHIND, end_here)
     is_compacted = home.is_compacted and carried.is_compacted
-    logs = LogPair(inspector, region, range_there[:2], range_here.topic, needs_keys=is_compacted)
+    logs = LogPair(inspector, region, range_there[:2], range_here.topic)
     there = await logs.theirs(range_there, RECORDS_AHEAD)
     here = await logs.ours(range_here, 2 * RECORDS_AHEAD)
 

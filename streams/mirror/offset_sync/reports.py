@@ -95,7 +95,7 @@ def without_topics(row: GroupRow, names: Collection[str], region: str) -> GroupR
         for entry in row["partitions"]
         if entry["topic"] not in names or entry["region"] != row["home"]
     ]
-    internal_topics = row.get("internal_topics") or []
+    internal_topics = row.get("internal_topics", [])
     internal = [topic for topic in internal_topics if topic["topic"] not in names]
     if row["home"] == region or (partitions, internal) == (row["partitions"], internal_topics):
         return row
@@ -122,8 +122,7 @@ def _problems(row: GroupOffsets, region: str, *, needs_offsets: bool) -> Iterato
         return
     yield from _consumers(row)
     if needs_offsets and not row["partitions"]:
-        reason = row["left_out"] or row["doubt"]
-        yield f"no offsets of it have come to {region}: {reason}".removesuffix(": ")
+        yield f"no offsets of it have come to {region}: {row['left_out']}".removesuffix(": ")
     for partition in row["partitions"]:
         if problem := _problem(partition, region):
             yield f"{_name(partition)}{problem}"
@@ -168,7 +167,7 @@ def _rounded_up(age_s: float) -> str:
 
 def _state_problems(row: GroupOffsets) -> Iterator[str]:
     """Yield the internal topics of a Kafka Streams application that are not known to be here."""
-    for topic in () if _is_left_out(row) else row.get("internal_topics") or ():
+    for topic in () if _is_left_out(row) else row.get("internal_topics", ()):
         if topic["error"]:
             yield _state_error(topic)
         elif not row["is_known"]:
@@ -182,10 +181,7 @@ def _state_error(topic: StreamsTopic) -> str:
 
 
 def _state_warnings(row: GroupOffsets) -> Iterator[str]:
-    topics = row.get("internal_topics", ())
-    if topics is None and row["partitions"]:
-        yield f"its Kafka Streams topics, if it has any, were not checked: upgrade {row['home']}"
-    for topic in topics or ():
+    for topic in row.get("internal_topics", ()):
         if topic["warning"]:
             yield f"its Kafka Streams topic {topic['topic']}: {topic['warning']}"
 
@@ -229,8 +225,6 @@ def sync_state(row: GroupOffsets, region: str) -> SyncStatus:
         return {"state": SyncState.FAILED, "reason": row["error"]}
     if _is_left_out(row):
         return {"state": SyncState.LEFT_OUT, "reason": row["left_out"]}
-    if row["doubt"] and not row["partitions"]:
-        return {"state": SyncState.UNKNOWN, "reason": row["doubt"]}
     if row["home"] == region:
         return {"state": SyncState.HOME, "reason": ""}
     return _state_of_partitions(row, region)
@@ -243,7 +237,7 @@ def _state_of_partitions(row: GroupOffsets, region: str) -> SyncStatus:
         worst = (failed or troubled)[0]
         reason = _name(worst) + _problem(worst, region)
         return {"state": SyncState.FAILED if failed else SyncState.BEHIND, "reason": reason}
-    lacking = (_state_error(topic) for topic in row.get("internal_topics") or () if topic["error"])
+    lacking = (_state_error(topic) for topic in row.get("internal_topics", ()) if topic["error"])
     warning = next(lacking, "") or next(_warnings(row), "")
     if not warning and any(partition.get("deferred") for partition in row["partitions"]):
         return {
@@ -315,7 +309,7 @@ def joined_groups(answers: Iterable[Iterable[GroupOffsets]], region: str) -> lis
 
 
 def _add_findings(joined: GroupOffsets, row: GroupOffsets) -> None:
-    for text in ("error", "left_out", "doubt"):
+    for text in ("error", "left_out"):
         joined[text] = joined[text] or row[text]
     for regions in ("members_in", "moving_in", "unwatched_in"):
         if regions in row:
@@ -328,17 +322,16 @@ def _add_findings(joined: GroupOffsets, row: GroupOffsets) -> None:
         joined["internal_topics"] = _joined_topics(joined, row)
 
 
-def _joined_topics(*rows: GroupOffsets) -> list[StreamsTopic] | None:
-    lists = [row.get("internal_topics", []) for row in rows]
+def _joined_topics(*rows: GroupOffsets) -> list[StreamsTopic]:
     joined: dict[str, StreamsTopic] = {}
-    for topic in (topic for topics in lists for topic in topics or ()):
+    for topic in (topic for row in rows for topic in row.get("internal_topics", ())):
         before = joined.setdefault(topic["topic"], topic.copy())
         before["arrived"] = sorted({*before["arrived"], *topic["arrived"]})
         for key in ("error", "warning"):
             before[key] = before[key] or topic[key]
         counts = (before["partition_count"], topic["partition_count"])
         before["partition_count"] = max(filter(None, counts), default=None)
-    return None if None in lists and not joined else [joined[name] for name in sorted(joined)]
+    return [joined[name] for name in sorted(joined)]
 
 
 def needs_attention(row: SyncStatus) -> bool:

@@ -15,10 +15,10 @@ class GroupResult(NamedTuple):
 
     Attributes:
         partition_count: With a commit at the home; all nodes together must report as many.
-        left_out: See `HomeGroup.why_not_synced`; likewise `doubt`.
+        left_out: See `HomeGroup.why_not_synced`.
         state: Of this node's partitions only.
         unrest: By region, where its offsets have not stood still for long enough.
-        arrivals: Of its `internal_topics`; None if its home runs a release that does not name them.
+        arrivals: Of its `internal_topics`.
         age_s: If its home is silent: how long ago it last answered, unless that is unknown.
         is_stored: It is known only from what this region's Kafka holds.
     """
@@ -31,18 +31,16 @@ class GroupResult(NamedTuple):
     partitions: list[Carried]
     partition_count: int
     left_out: str = ""
-    doubt: str = ""
     state: str = ""
     unrest: Sequence[tuple[str, Unrest]] = ()
     internal_topics: Sequence[InternalTopic] = ()
-    arrivals: Sequence[Arrival] | None = ()
+    arrivals: Sequence[Arrival] = ()
     age_s: float | None = None
     is_stored: bool = False
 
     def to_json(self) -> GroupOffsets:
         """Return its row in `GET /mirror/groups`."""
         moving_in = [region for region, unrest in self.unrest if unrest.has_moved]
-        arrivals = self.arrivals
         return {
             "group": self.group,
             "home": self.home,
@@ -52,10 +50,10 @@ class GroupResult(NamedTuple):
             "partitions": [carried.to_json() for carried in self.partitions],
             "partition_count": self.partition_count,
             "left_out": self.left_out,
-            "doubt": self.doubt,
+            "doubt": "",
             "moving_in": [region for region in moving_in if region not in self.members_in],
             "unwatched_in": [region for region, unrest in self.unrest if not unrest.has_moved],
-            "internal_topics": None if arrivals is None else [*map(Arrival.to_json, arrivals)],
+            "internal_topics": [*map(Arrival.to_json, self.arrivals)],
             "age_s": self.age_s,
             "is_stored": self.is_stored,
         }

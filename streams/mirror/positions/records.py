@@ -12,11 +12,11 @@ key (JSON)                               value (JSON)
 ``[..., offsets, number]``               ``spans``: an increment of that map
 =======================================  ==================================================
 
-Release 0.1.0 fails on any other field in a position, but ignores record headers. Newer fields
-therefore go into a header, which also makes them vanish when an older node moves the position.
+The value of a position has no other field. All others are in a record header, and have their
+defaults in a position without it.
 
 An increment counts only if it was written after the whole map, so storing a map needs no
-tombstones. Release 0.1.0 skips increments, and sees a map that lacks its end, as after a kill.
+tombstones.
 """
 
 import json

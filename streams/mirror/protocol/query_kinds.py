@@ -17,8 +17,6 @@ CHECKSUM: Final = QueryKind("checksum", Reveals.RANGE)
 """The checksum of a range."""
 TABLE_SUM: Final = QueryKind("table_sum", Reveals.RANGE)
 """The sum over the last values of a compacted range."""
-TABLE: Final = QueryKind("table", Reveals.TOPIC)
-"""The same for a whole partition, as release 0.5.0 asks."""
 RETAINED: Final = QueryKind("retained", Reveals.TOPIC)
 """Each partition's first offset that has not expired."""
 

@@ -26,7 +26,7 @@ from streams.mirror.protocol.messages import request
 from streams.mirror.registry.client import Registry
 from streams.mirror.registry.kept_ids import kept_ids_warning, lowest, warned_ids
 from streams.mirror.registry.known_ids import KnownIds, SourceId
-from streams.mirror.registry.schema_ids import NO_NUMBER, OpenedBatch, SchemaId, name_of, subject
+from streams.mirror.registry.schema_ids import OpenedBatch, SchemaId, name_of, subject
 from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rule import Rule
 
@@ -99,24 +99,9 @@ class SchemaTranslator:
     def hear(self, answers: Sequence[Record]) -> None:
         """Take what the source says of schemas."""
         for answer in answers:
-            topic = answer["topic"]
-            schema = _schema_of(answer)
-            if schema.number == NO_NUMBER and not schema.guid:
-                self._keep_guids(topic)
-            else:
-                self._resolve(topic, schema, answer)
-
-    def _keep_guids(self, topic: str) -> None:
-        """An older source drops the GUID of a question. Its records then keep their GUIDs."""
-        log.warning("schemas.no_guids", source=self._source, text="upgrade its nodes")
-        for asked_topic, schema in self._answers:
-            if asked_topic == topic and schema.guid:
-                self._resolve(topic, schema, {"versions": [], "error": ""})
-
-    def _resolve(self, topic: str, schema: SchemaId, answer: Record) -> None:
-        for waiting in self._answers.get((topic, schema), ()):
-            if not waiting.done():
-                waiting.set_result(answer)
+            for waiting in self._answers.get((answer["topic"], _schema_of(answer)), ()):
+                if not waiting.done():
+                    waiting.set_result(answer)
 
     async def translated(
         self, rule: Rule, topic: str, batches: Sequence[bytes], looked_up: LookedUp | None = None

@@ -21,8 +21,7 @@ _EXCLUDE: Final = " --exclude "
 class Pattern(NamedTuple):
     """A name or glob or, with `regex`, a regular expression; `exclude` has the same syntax.
 
-    `str` gives one line that `parse` reads back. Group rules are stored and sent in that form,
-    which release 0.1.0 passes on unchanged and takes for a glob that matches no group.
+    `str` gives one line that `parse` reads back. Group rules are stored and sent in that form.
     """
 
     text: str

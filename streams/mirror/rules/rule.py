@@ -211,7 +211,7 @@ class Rule:
 
     @property
     def is_extended(self) -> bool:
-        """Whether release 0.1.0 would copy other records, elsewhere or otherwise, if it saw it."""
+        """Whether it is stored whole, instead of as base fields and options; see `stored_rule`."""
         is_other = self.at != AT_EARLIEST or not self.transactions
         return is_other or bool(self.regex or self.exclude or self.rename)
 
@@ -241,7 +241,7 @@ class Rule:
 
 OPTIONS: Final = tuple(option_fields(Rule))
 
-# The fields that release 0.7.0 always stores, in its order. Add none: see `_is_written`.
+# The fields that every stored rule has, in their order. Add none: see `_is_written`.
 _ALWAYS_WRITTEN: Final = (
     "source",
     "topic",
@@ -276,10 +276,10 @@ PUBLIC_NAMES: Final = {name: _NAMES[name] for name in _ALWAYS_WRITTEN if name in
 
 
 def _is_written(attribute: str, value: object, default: object) -> bool:
-    """Tell whether a field goes to where an older node may read it. A newer field does only if set.
+    """Tell whether a field is stored and sent. A later field is only if it is set.
 
-    Processes of different releases compare digests of their files, and a node refuses a request
-    with a field that it does not know.
+    A process of 0.8.0 compares the digest of its file with ours, and a node of 0.8.0 refuses a
+    request with a field that it does not know.
     """
     if attribute in _ALWAYS_WRITTEN:
         return True
@@ -287,7 +287,7 @@ def _is_written(attribute: str, value: object, default: object) -> bool:
 
 
 def options_after_failback(fields: Mapping[str, Any], fate: AfterFailback) -> dict[str, Any]:
-    """Return the options with this fate, out of `Rule.to_fields` of any release."""
+    """Return the options with this fate, out of some or all of `Rule.to_fields`."""
     known = (option for option in OPTIONS if option.name in fields)
     return {
         option.name: fields[option.name]

@@ -1,4 +1,4 @@
-"""A rule's form in `dwcp.settings`, which older releases read and write too. Pure."""
+"""A rule's form in `dwcp.settings`. Pure."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -17,8 +17,8 @@ _EXTENDED: Final = SettingPrefix.MIRROR_EXTENDED
 _AT_LEAST_ONCE: Final = "at_least_once"  # in `_OPTIONS`: a whole rule without transactions
 TAKEN_BACK: Final = SettingPrefix.TAKEN_BACK  # `Rules.taken_back`
 REVERSED: Final = SettingPrefix.MIRROR_REVERSED  # `Rules.reversals`
-# Release 0.1.0 ignores a stored rule that has any other field.
-BASE_FIELDS: Final = (
+# The fields under `_BASE`, which has no others.
+_BASE_FIELDS: Final = (
     "source",
     "topic",
     "same_name",
@@ -37,11 +37,11 @@ _NEWER: Final = ("defaults_from", "exclude_settings", "literal_acls", "on_overru
 def stored_rule(key: str, rule: Rule | None) -> dict[str, Any]:
     """Return the settings that store or remove a rule, in the order in which to write them.
 
-    Fields added after release 0.1.0 have keys of their own, which that release does not read. To
-    it an extended rule looks removed. The last key, the one it knows, applies the others.
+    A rule has three keys. The last one applies the others, and is null for a whole rule:
 
-    A rule without transactions looks removed to release 0.2.0 too. It has no key of its own,
-    because that release would leave such a key behind when it replaces or removes the rule.
+    - A plain rule has its base fields in the last key, and the others in `_OPTIONS`.
+    - An extended rule is whole in `_EXTENDED`.
+    - A rule without transactions is whole in `_OPTIONS`, under `_AT_LEAST_ONCE`.
     """
     if rule is not None and not rule.transactions:
         return {
@@ -56,7 +56,7 @@ def stored_rule(key: str, rule: Rule | None) -> dict[str, Any]:
             _BASE + key: None,
         }
     options = rule.to_json()
-    base = {name: options.pop(name) for name in BASE_FIELDS}
+    base = {name: options.pop(name) for name in _BASE_FIELDS}
     return {
         _EXTENDED + key: None,
         _OPTIONS + key: options,
@@ -73,7 +73,7 @@ def read_rule(stored: Mapping[str, Any]) -> Rule:
         raise ValueError(str(error)) from None
     lists = (option.attribute for option in OPTIONS if option.is_list)
     tuples: dict[str, Any] = {name: tuple(getattr(rule, name)) for name in lists}
-    # Release 0.1.0 resumes a rule without touching its newer fields.
+    # A resume by 0.1.0 has stored only the base fields.
     return replace(rule, promoted=rule.promoted and rule.paused, **tuples)
 
 
@@ -101,7 +101,7 @@ class RuleLoader:
         elif prefix == REVERSED:
             self._rules.reversals[key] = Reversal.from_json(value)
         elif prefix == _BASE and value:
-            # Release 0.1.0 never raised a retention; its rules keep that meaning.
+            # A rule without stored options never raises a retention.
             self._load_rule(key, (self._options.get(key) or {"keep_retention": True}) | value)
         elif prefix == _BASE:
             at_least_once = self._options.get(key, {}).get(_AT_LEAST_ONCE)

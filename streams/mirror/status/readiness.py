@@ -63,7 +63,7 @@ class _Evidence:
     """What is known of one direction.
 
     Attributes:
-        permissions: Only the standby reports them, and no older release.
+        permissions: Only the standby reports them.
         added_acls: A verdict for each of the two regions whose grants or fences are in question.
     """
 

@@ -26,7 +26,6 @@ def region_view(
     view["doubt"] = doubt
     for row in groups:
         if row["state"] == SyncState.LEFT_OUT and not doubt:
-            # Kept apart, because older releases call a group in an unfamiliar state inexact.
             idle = LeftOutGroup(group=row["group"], home=row["home"], reason=row["reason"])
             view["left_out_groups"].append(idle)
         else:

@@ -21,7 +21,6 @@ from streams.topics import LOG, LOG_SNAPSHOTS, SERVICE_LOGS
 
 _REGIONAL: Final = "regional"
 _KEY_TOPICS: Final = (LOG, LOG_SNAPSHOTS)
-_OLDER: Final = "its release does not report this"
 
 
 class _Way(NamedTuple):
@@ -72,13 +71,9 @@ def judge_state(views: Sequence[RegionView]) -> list[StateReadiness]:
     rows: dict[tuple[str, str | None], StateReadiness] = {}
     for view in views:
         region = view["region"]
-        for row in view["services"]["state"] if view["services"] else ():
+        for row in view["services"]["state"]:
             if row["to"] == region or (row["from"], row["to"]) not in rows:
                 rows[row["from"], row["to"]] = row
-    older = {view["region"] for view in views if view["services"] is None}
-    for region in older - {source for source, _ in rows}:
-        unknown = finding(region, None, Verdict.UNKNOWN, _OLDER)
-        rows[region, None] = {**unknown, "seconds_at_risk": None, "withheld": []}
     return sorted(rows.values(), key=_rank)
 
 
@@ -90,7 +85,7 @@ def judge_keys(
     for topic in topics:
         if topic["topic"] in _KEY_TOPICS:
             mirrors[topic["from"]].setdefault(topic["to"], []).append(topic)
-    reported = {view["region"]: view["services"] for view in views if view["services"]}
+    reported = {view["region"]: view["services"] for view in views}
     regions = {view["region"] for view in views} | mirrors.keys()
     regions.update(row["from"] for services in reported.values() for row in services["state"])
     rows: list[KeyReadiness] = []
@@ -110,7 +105,7 @@ def _promotion_checks(views: Sequence[RegionView]) -> dict[_Way, LogReadiness]:
     """The target's own check counts first: it knows which regions it can reach."""
     checks: dict[_Way, LogReadiness] = {}
     for view in views:
-        for check in view["services"]["logs"] if view["services"] else ():
+        for check in view["services"]["logs"]:
             if check["to"] == view["region"] or _log_way(check) not in checks:
                 checks[_log_way(check)] = check
     return checks

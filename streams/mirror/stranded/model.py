@@ -174,7 +174,7 @@ class Progress(BaseModel):
         return cls.model_validate(fields)
 
     def encode(self) -> bytes:
-        """Release 0.4.0 cannot read `merge`, and takes its records for those of a replay."""
+        """A merge is stored as a replay with `is_merge`."""
         fields = self.model_dump(mode="json")
         if self.choice is Choice.MERGE:
             fields |= {"choice": Choice.REPLAY, "is_merge": True}

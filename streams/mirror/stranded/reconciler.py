@@ -187,7 +187,7 @@ class Reconciler:
                 reply = await self._inspector.queries.ask(
                     home, query_kinds.REVERSAL, {"topic": name}
                 )
-                if reply.get("is_mirrored"):
+                if reply["is_mirrored"]:
                     return Rule(home, name, same_name=True, schema_ids=reply["schema_ids"])
         raise InvalidChangeError("topic", name, f"name one that was promoted here from {home}")
 

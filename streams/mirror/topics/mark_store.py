@@ -1,7 +1,7 @@
 """Reads and writes the marks of mirror topics; see `streams.mirror.model.marks`.
 
-A topic whose name does not show its source region also gets a mark by name, which older releases
-read too. A topic with such a mark is not served to other regions.
+A topic whose name does not show its source region also gets a mark by name. A topic with such a
+mark is not served to other regions.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping

@@ -78,7 +78,7 @@ class TopicOwnership:
                 if is_running and is_recent and not yields_first(lineage, topic.target_name, local):
                     continue
             if loop is None and is_within and topic.name in targets:
-                loop = Loop.SPIRAL  # another replicator, or an older release, has made it
+                loop = Loop.SPIRAL  # it has no mark, as if another replicator has made it
             # A rule for one name makes one topic.
             if loop is not None and not (loop is Loop.SPIRAL and topic.rule.pattern.is_name):
                 loops[topic] = loop

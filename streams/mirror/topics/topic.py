@@ -108,17 +108,9 @@ class MirroredTopic:
     @property
     def refusal(self) -> Problem | None:
         """Why it cannot be mirrored as the rule demands."""
-        if self.source.refusal is None and self.needs_acls and self.source_acl_error:
-            return Problem(Cause.REFUSED, self.source_acl_error)
+        if self.source.refusal is None and self.needs_acls and self.source.acl_error:
+            return Problem(Cause.REFUSED, self.source.acl_error)
         return self.source.refusal or self.loop
-
-    @property
-    def source_acl_error(self) -> str:
-        """Why the source does not say which ACLs to copy."""
-        source = self.source
-        if self.rule.literal_acls and source.acls is not None and source.literal_acls is None:
-            return f"{self.rule.source} cannot list literal ACLs until its nodes are upgraded"
-        return source.acl_error
 
     @property
     def tombstone_ms(self) -> int | None:
@@ -188,7 +180,7 @@ def topic_warnings(topic: MirroredTopic, target: Settings) -> tuple[Problem, ...
             f"{source.partition_count}, so producers here would send keys to other partitions"
         )
         problems.append(Problem(Cause.PARTITION_COUNT_DIFFERS, text))
-    if topic.rule.follow_acls and (why := topic.source_acl_error or topic.acl_error):
+    if topic.rule.follow_acls and (why := topic.source.acl_error or topic.acl_error):
         problems.append(Problem(Cause.ACLS_NOT_COPIED, why))
     tiering = "remote.storage.enable"
     if source.settings.get(tiering) == "true" and target.get(tiering) != "true" and not expiring:

@@ -43,7 +43,7 @@ async def _take_over(
 
 async def _start(notes: ArrivalNotes, move_id: str, qemu: Monitor) -> None:
     """Leave the mark first: the guest can outlive this node, and end before the node is back."""
-    # Without a note, as from a source before 0.5.0, the mark would say that `cont` was sent.
+    # Without a note, which 0.4.0 did not store, the mark would say that `cont` was sent.
     is_first_try = notes.monitor(move_id) is not None and not notes.has_started(move_id)
     if is_first_try:
         with contextlib.suppress(OSError):  # a full folder must not keep the guest paused

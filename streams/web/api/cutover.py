@@ -64,7 +64,7 @@ class ReconciliationQuery(CutoverQuery):
 
 
 class CutoverStepQuery(Query):
-    """`handover` is in the URL because older nodes refuse a new field."""
+    """`handover` is in the URL, where nodes and commands of 0.8.0 have it."""
 
     handover: LenientFlag = False
     """The caller records the handover at the source"""

@@ -84,7 +84,7 @@ class RuleResumption(NamedRule):
 
 
 class MirrorStatusQuery(Query):
-    """Without `rows`, a sibling of 0.6.0 would answer in the form of release 0.1.0."""
+    """A sibling of 0.8.0 sends `rows`, which has no effect."""
 
     rows: Internal[str | None] = None
 

@@ -3,14 +3,13 @@
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from aiohttp import web
 
 from connectors.timing import wall_ms
 from schemas.errors import InvalidChangeError, LogError, NodeError
 from streams.mirror.answers.groups import ConsumerLag, ConsumerLags, RegionViews
-from streams.mirror.model.older_rows import read_view
 from streams.mirror.model.readiness_rows import (
     FailoverReadiness,
     RegionView,
@@ -86,7 +85,7 @@ class ReadinessRoute:
         if silent and not views:
             raise NodeError(f"no node that runs the mirror answers: {', '.join(silent)}")
         if views:
-            return read_view(views[0])
+            return cast("RegionView", views[0])
         return {**empty_view(self._region), "services": await self._own_services()}
 
     async def _own_services(self) -> ServiceView:
@@ -94,7 +93,8 @@ class ReadinessRoute:
 
     async def _all_views(self) -> tuple[list[RegionView], list[str]]:
         own, others = await asyncio.gather(self._own(), self._others.others("/mirror/readiness"))
-        views = {view["region"]: view for view in (*map(read_view, others), own)}
+        theirs = cast("list[RegionView]", others)
+        views = {view["region"]: view for view in (*theirs, own)}
         return [*views.values()], sorted(self._others.regions.keys() - views.keys())
 
 

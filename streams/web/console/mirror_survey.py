@@ -2,14 +2,13 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Final
+from typing import Final, cast
 
 from connectors.timing import now_s, wall_ms
 from streams.mirror.admin.status import LastSync, last_sync, readiness_view
 from streams.mirror.answers.groups import NodeGroups
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import joined_rows
-from streams.mirror.model.older_rows import read_groups, read_topics
 from streams.mirror.model.readiness_rows import RegionView
 from streams.mirror.model.topic_rows import TopicRow
 from streams.web.api.mirror import STATUS
@@ -67,18 +66,14 @@ class MirrorSurvey:
         return await readiness_view(self.mirror, topics, groups, deadline_s - now_s())
 
     async def _topics(self) -> list[TopicRow]:
-        others, _ = await self._forwarder.survey(STATUS, {"rows": 2}, within_s=KNOWN_S)
+        others, _ = await self._forwarder.survey(STATUS, within_s=KNOWN_S)
         # An older sample would show partitions that this node has just taken over as unreported.
         answers = [self.sample(SHARED_S)]
-        answers += (read_topics(other["topics"], self.mirror.settings.region) for other in others)
+        answers += (other["topics"] for other in others)
         return joined_rows(answers, self.mirror.status.expected_rows())
 
     async def _groups(self) -> LastSync:
         query = {"scope": "node"}
         others, silent = await self._forwarder.survey(READINESS, query, within_s=KNOWN_S)
-        answers = [self.own_groups()]
-        answers += (
-            NodeGroups(groups=read_groups(other["groups"]), is_current=other["is_current"])
-            for other in others
-        )
+        answers = [self.own_groups(), *cast("list[NodeGroups]", others)]
         return last_sync(self.mirror, answers, silent)

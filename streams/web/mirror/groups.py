@@ -4,7 +4,7 @@ from functools import partial
 from typing import Final
 
 from streams.mirror.admin.failover import GroupFailover
-from streams.mirror.admin.region import IS_BATCH, MirrorRegion
+from streams.mirror.admin.region import MirrorRegion
 from streams.mirror.admin.rules import add_group_rule, remove_group_rules
 from streams.mirror.admin.status import recent_failovers, synced_groups
 from streams.mirror.answers.groups import GroupRulesRemoved
@@ -21,7 +21,7 @@ async def _show(region: MirrorRegion, call: Call[api.SyncedGroupsQuery]) -> obje
     query = call.query
     if call.is_forwarded:
         rows = await region.own_groups(query.group, check=query.check, commit=query.commit)
-        return {"groups": rows, "slots": sorted(region.mirror.slots), IS_BATCH: True}
+        return {"groups": rows, "slots": sorted(region.mirror.slots)}
     return await synced_groups(region, query.group[0], check=query.check)
 
 

@@ -17,13 +17,13 @@ from streams.web.server.forwarding import Forwarder
 
 
 class _HttpSiblings:
-    """The `MirrorSiblings` of a node, asked in the words that every release understands."""
+    """The `MirrorSiblings` of a node."""
 
     def __init__(self, forwarder: Forwarder) -> None:
         self._forwarder = forwarder
 
     async def statuses(self) -> Replies:
-        return await self._forwarder.survey(STATUS, {"rows": 2})
+        return await self._forwarder.survey(STATUS)
 
     async def sync_groups(self, patterns: Sequence[str], *, check: bool, commit: bool) -> Replies:
         query = {"group": list(patterns), "check": check, "commit": commit}

@@ -8,7 +8,7 @@ from typing import Any
 from schemas.errors import InvalidChangeError
 from streams.mirror.admin import rules
 from streams.mirror.admin.ranges import own_ranges, region_ranges
-from streams.mirror.admin.region import KEEPS_ORIGINALS, MirrorRegion
+from streams.mirror.admin.region import MirrorRegion
 from streams.mirror.admin.status import mirror_rules, mirror_status
 from streams.mirror.answers.offsets import NodeRanges, RangeChecksum, RangeDuplicates
 from streams.mirror.answers.topics import MirrorRules, RuleChanged
@@ -54,8 +54,8 @@ async def _status(
 ) -> object:
     if call.is_forwarded:
         rows = joined_rows([region.mirror.to_json()])
-        return {**mirror_status(region.mirror, rows, (), limits()), KEEPS_ORIGINALS: True}
-    others, _ = await nodes.survey(api.STATUS, {"rows": 2}, within_s=KNOWN_S)
+        return mirror_status(region.mirror, rows, (), limits())
+    others, _ = await nodes.survey(api.STATUS, within_s=KNOWN_S)
     return mirror_status(region.mirror, region.joined_topics(others), others, limits())
 
 

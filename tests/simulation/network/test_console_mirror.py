@@ -188,8 +188,8 @@ async def test_what_is_left_out_reaches_readiness_and_status_on_every_node(regio
 @pytest.mark.long
 async def test_status_names_the_kernel_of_each_node_of_a_region(regions, monkeypatch):
     async def survey(*_, **__):
-        older = {"topics": []}
-        return [older, *(older | {"batch_kernel": {"west": name}} for name in KernelName)], []
+        idle = {"topics": [], "groups_not_synced": []}
+        return [idle | {"batch_kernel": {"west": name}} for name in KernelName], []
 
     node = regions.targets[0]
     monkeypatch.setattr(node.routes.forwarder, "survey", survey)

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import random
-from unittest.mock import AsyncMock
 
 import pytest
 
@@ -172,11 +171,3 @@ def test_the_count_of_sent_bytes_does_not_fall_when_a_link_breaks():
     for sent_bytes in (9, 4):
         move = MoveStatus("a", MoveOrder(**ORDER), sent_bytes=sent_bytes)
         assert tally.summary([move])["sent_bytes"] == {"west": 9}
-
-
-async def test_an_older_nodes_own_moves_do_not_pass_for_the_regions(monkeypatch):
-    monkeypatch.setattr("dwcp.cli.moves.get_json", AsyncMock(return_value={"moves": []}))
-
-    result = await typed("moves list --url http://127.0.0.1:1")
-
-    assert (result.exit_code, "upgrade it" in result.stderr) == (3, True)

@@ -109,7 +109,7 @@ async def test_a_failback_treats_each_option_as_declared():
         ("--at earliest --no-transactions", {"at": "earliest", "transactions": False}),
     ],
 )
-async def test_add_sends_no_field_that_an_older_node_refuses(flags, more_fields, monkeypatch):
+async def test_add_sends_only_the_options_that_are_in_use(flags, more_fields, monkeypatch):
     async def echo(_url, _path, body, _access):
         bodies.append(body)
         return body
@@ -119,6 +119,4 @@ async def test_add_sends_no_field_that_an_older_node_refuses(flags, more_fields,
 
     await typed(f"mirror add t --from a --to b --url http://127.0.0.1:1 --json {flags}")
 
-    switches = dict.fromkeys(("same_name", "follow_settings", "follow_acls", "schema_ids"), False)
-    always = {"topic": "t", "from": "a", "to": "b", "priority": "bulk", "limit_mib_s": 0}
-    assert bodies == [always | switches | more_fields]
+    assert bodies == [{"topic": "t", "from": "a", "to": "b"} | more_fields]

@@ -103,10 +103,8 @@ async def registries():
         await server.close()
 
 
-async def mirrored(source_url, target_url, *records, knows_guids=True):
+async def mirrored(source_url, target_url, *records):
     async def answer(asked):
-        if not knows_guids:
-            del asked["guid"]
         translator.hear([await describe_schema(Registry(source_url), asked)])
 
     def ask(request):
@@ -225,15 +223,3 @@ async def test_a_target_that_cannot_hold_the_schema_is_named(registries, field, 
 
     with pytest.raises(SchemaRegistryError, match=cause):
         await mirrored(source.url, target.url, NewRecord(None, b"x", (guid_header(order),)))
-
-
-async def test_an_older_source_node_leaves_guids_as_they_are(registries, monkeypatch):
-    monkeypatch.setattr("streams.mirror.registry.schema_translator.FOLLOWER_S", 0)
-    source, target = registries
-    headers = (guid_header(source.add("orders-value", schema="order")),)
-
-    [copy] = await mirrored(
-        source.url, target.url, NewRecord(None, b"x", headers), knows_guids=False
-    )
-
-    assert (copy.headers, target.schemas) == (headers, [])

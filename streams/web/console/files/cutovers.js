@@ -32,7 +32,7 @@ export function AddedAcls({ readiness: { vanished_acls: vanished = [], acl_doubt
 
 function Rights({ way, first }) {
   if (way.rights_missing === 0) return html`<${State} state="none missing" />`;
-  if (!first) return html`<${State} state="unknown" /><span class="note">${prose(way.rights_doubt ?? "")}</span>`;
+  if (!first) return html`<${State} state="unknown" /><span class="note">${prose(way.rights_doubt)}</span>`;
   return html`<${State} state=${`${count(way.rights_missing)} missing`} level="alarm" />
     <span class="note">${rightText(first)}</span>`;
 }
@@ -71,7 +71,7 @@ function progress({ step, waiting, reverse, from, age_s: ageS }) {
 }
 
 function Cutover({ cutover }) {
-  const isFailback = cutover.failback?.length > 0;
+  const isFailback = cutover.failback.length > 0;
   const steps = (cutover.reverse ? STEPS : STEPS.slice(0, -1)).filter((step) => isFailback || !FAILBACK_STEPS.includes(step));
   const reached = cutover.step === "done" ? steps.length : steps.indexOf(cutover.step);
   const hasEnded = ["done", "aborted"].includes(cutover.step);

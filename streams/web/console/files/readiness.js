@@ -51,7 +51,7 @@ export function headline(readiness) {
 /** The line below it. */
 export function Explanation({ readiness }) {
   const { verdict, directions, topics, groups, left_out: [lacking], missing_rights: rights } = readiness;
-  if (readiness.vanished_acls?.length) return visible(`${vanishedText(readiness.vanished_acls[0])}.`);
+  if (readiness.vanished_acls.length) return visible(`${vanishedText(readiness.vanished_acls[0])}.`);
   if (verdict === "ready") {
     const seconds = Math.max(...directions.map((one) => one.seconds_at_risk ?? 0));
     return seconds
@@ -69,7 +69,7 @@ export function Explanation({ readiness }) {
   const standby = groups[0]?.standbys.find((one) => one.reason);
   if (standby) return html`<a href=${groupHref(groups[0])}>${groups[0].group}</a>: ${prose(standby.reason)}.`;
   if (rights?.length) return visible(`${rightText(rights[0])}.`);
-  const doubt = Object.values(readiness.acl_doubts ?? {})[0] || directions[0]?.groups_doubt || directions[0]?.rights_doubt;
+  const doubt = Object.values(readiness.acl_doubts)[0] || directions[0]?.groups_doubt || directions[0]?.rights_doubt;
   if (doubt) return prose(`${sentence(doubt)}.`);
   return "Topics and groups that only it knows of are not counted.";
 }

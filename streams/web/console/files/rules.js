@@ -127,14 +127,13 @@ export const LeftOutGroups = ({ rows, search }) => html`<${LeftOut} rows=${rows}
   nameOf=${(row) => `${row.home}/${row.group}`}
   columns=${[text("Group", (row) => row.group), text("Home", (row) => row.home, "whole")]} />`;
 
-/** `labels` are missing if a node of an older release has answered. */
 export const TopicRules = ({ region, rules, labels, search }) => html`<${Rules} title="Rules of ${region}"
   rows=${rules} search=${search} nameOf=${(rule) => `${rule.from}/${rule.topic}`}
   columns=${[
     text("Topic or pattern", (rule) => rule.topic),
     text("Source region", (rule) => rule.from),
     text("Priority", (rule) => rule.priority, "less"),
-    text("Options", (rule) => labels?.[`${rule.from}/${rule.topic}`].join(", ") ?? "unknown", "below"),
+    text("Options", (rule) => labels[`${rule.from}/${rule.topic}`].join(", "), "below"),
   ]}
   remove=${({ from, topic }) => post("/mirror/remove", { from, topic })}
   effect="Its mirror topics stay." describe=${(answer) => answer.warnings} />`;

@@ -1,29 +1,16 @@
-"""Rows and stored warnings of older releases are read into today's types."""
+"""Stored failovers and warnings are read into today's types."""
 
 import pytest
 from pydantic import TypeAdapter
 
 from streams.mirror.model.group_rows import FailoverReport
-from streams.mirror.model.older_rows import read_failover_report, read_topics, read_view
 from streams.mirror.model.problems import Cause, Problem
-from streams.mirror.model.readiness_rows import FailoverReadiness
-from streams.mirror.model.topic_rows import TopicRow
-from streams.mirror.status.readiness import readiness
+from streams.mirror.model.stored_failovers import read_failover_report
 
-# As release 0.1.0 answers.
-HEALTH = {"state": "stopped", "reason": "RetentionOverrun: gone", "lag_records": 3, "lag_s": 1.0}
-TOPIC = {"from": "east", "to": "west", "topic": "t", "target": "east.t", "records": 1, "bytes": 9}
+# As release 0.1.0 has stored them.
 PARTITION = {"region": "east", "topic": "t", "partition": 0, "offset": 9, "target": "east.t"}
 OFFSETS = {"target_offset": 9, "committed": 12, "copied_to": 9, "lag": 0, "skipped": 3}
 GROUP = {"group": "g", "home": "east", "is_known": True, "members_in": [], "error": None}
-
-
-def test_a_topic_of_the_first_release_gets_its_cause_and_no_forecast():
-    (row,) = read_topics([TOPIC | HEALTH | {"partitions": {"0": HEALTH | {"offset": 5}}}], "east")
-
-    TypeAdapter(TopicRow).validate_python(row)
-    assert row["partitions"]["0"]["cause"] == Cause.RETENTION_OVERRUN
-    assert (row["side"], row["catch_up"]) == ("source", "unknown")
 
 
 def test_a_failover_of_the_first_release_is_not_known_to_be_exact():
@@ -34,16 +21,6 @@ def test_a_failover_of_the_first_release_is_not_known_to_be_exact():
 
     TypeAdapter(FailoverReport).validate_python(report)
     assert (report["exact"], report["may_repeat"], report["skipped"]) == (False, None, 3)
-
-
-def test_the_view_of_a_release_that_checks_no_permissions_leaves_them_unknown():
-    topic = TOPIC | HEALTH | {"partition_count": 1, "known_lag_records": 3, "checked_s": None}
-    group = {"group": "g", "home": "east", "members_in": [], "state": "synced", "reason": ""}
-    view = {"region": "west", "topics": [topic], "groups": [group], "unmatched": [], "doubt": ""}
-    result = readiness([read_view(view)])
-
-    TypeAdapter(FailoverReadiness).validate_python(result)
-    assert result["directions"][0]["rights_missing"] is None
 
 
 @pytest.mark.parametrize(
