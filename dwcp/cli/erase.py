@@ -1,7 +1,6 @@
 """`dwcp erase`: let nobody read any more what belongs to a subject."""
 
 import asyncio
-import json
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -10,7 +9,6 @@ from typing import Any, Final
 
 import click
 
-from connectors.ciphertext.jwe import START
 from dwcp.cli.client import asks_node
 from dwcp.cli.erase_report import print_erasure, print_id_forms, print_remains
 from dwcp.cli.output import FAILED, console, emit_json
@@ -20,7 +18,6 @@ from streams import topics
 from streams.cleanup_times import latest_s
 
 _POLL_S: Final = 0.5
-_CHANGES: Final = 1_000
 _WAIT_S_MAX: Final = 1e9  # a node takes no `inf`
 
 
@@ -97,7 +94,6 @@ def _id_forms(subject: str, url: str, access: NodeAccess) -> list[str]:
 def _report_remains(
     subject: str, search_s: int, url: str, access: NodeAccess, *, as_json: bool
 ) -> None:
-    """Ask only for a search: an older node could ignore a flag that marks a request as dry."""
     with console.status("searching all regions"):
         remains = asyncio.run(_search(subject, {"search_s": str(search_s)}, url, access))
     report = {"subject": subject, "dry_run": True, **remains}
@@ -114,7 +110,7 @@ def _report_remains(
 
 
 async def _request(subject: str, url: str, access: NodeAccess) -> dict[str, Any]:
-    """Store the request. Where some node cannot carry it out, also send ordinary deletes."""
+    """Count the subject's entities, and store the request."""
     send = partial(post_json, url, "/keys/destroy", {"subject": subject, "erase": True}, access)
     try:
         entities = await _entities(subject, {"expired": "true"}, url, access)
@@ -123,48 +119,32 @@ async def _request(subject: str, url: str, access: NodeAccess) -> dict[str, Any]
             await send()  # the audit log records no refused read, but it does this refusal
         raise
     answer = await send()
-    found = {"request": None, "too_old": [], **answer, "entities": len(entities), "token": ""}
-    is_stored = found["request"] is not None
-    if is_stored and not found["too_old"]:
-        return found
-    if (
-        not is_stored
-        and found["keys"] is None
-        and (found["unread"] or START in json.dumps(entities))
-    ):
-        raise NodeError(
-            f"{url} has no encryption.keys, so it cannot destroy keys, and nothing was erased: "
-            f"erase {subject} at a node that has them"
-        )
-    names = [one["entity"] for one in entities]
-    for start in range(0, len(names), _CHANGES):
-        changes = [{"entity": name, "document": None} for name in names[start : start + _CHANGES]]
-        found["token"] = (await post_json(url, "/state", {"changes": changes}, access))["token"]
-    return found
+    if "request" not in answer:  # a load balancer has chosen another node
+        raise NodeError(f"{url} only mirrors: erase {subject} at a node of `dwcp start`")
+    return {**answer, "entities": len(entities), "token": ""}
 
 
 async def _follow(
     found: dict[str, Any], wait_s: float, search_s: int, url: str, access: NodeAccess
 ) -> dict[str, Any]:
     """Add the regions that have not confirmed, and all that remains."""
-    subject, params = found["subject"], {"search_s": str(search_s)}
-    waiting, deadline_s = found["too_old"], time.monotonic() + wait_s
-    if found["request"] is not None:
-        params |= {"request": found["request"], "wait_s": str(min(wait_s, _WAIT_S_MAX))}
-    else:
-        # At a node that stores no requests, only links and the mirror tell who has heard.
-        waiting = await _until_none(partial(_waiting, found["offset"], url, access), deadline_s)
+    subject = found["subject"]
+    deadline_s = time.monotonic() + wait_s
+    params = {
+        "search_s": str(search_s),
+        "request": found["request"],
+        "wait_s": str(min(wait_s, _WAIT_S_MAX)),
+    }
     try:
         remains = await _search(subject, params, url, access)
     except NodeError as error:  # the erasure goes on, and must still be reported
         remains = {"readable": [], "stored_keys": [], "unsearched_keys": []}
         remains["unsearched"] = [_unsearched(str(error))]
     report = {"regions": [], **found, **remains}
-    if regions := report["regions"]:
-        waiting = [row["region"] for row in regions if row["stage"] != "confirmed"]
-        report["too_old"] = [row["region"] for row in regions if row["stage"] == "too_old"]
-    elif found["request"] is not None and not report["unsearched"]:
-        report["unsearched"] = [_unsearched("the node that answered knows no requests to erase")]
+    regions = report["regions"]
+    waiting = [row["region"] for row in regions if row["stage"] != "confirmed"]
+    if not (regions or report["unsearched"]):
+        report["unsearched"] = [_unsearched("the node that answered only mirrors")]
     left = []
     try:
         left = await _entities(subject, {"merged": "true"}, url, access)
@@ -180,10 +160,10 @@ def _totals(report: dict[str, Any]) -> dict[str, int | None]:
     """Return what the regions have deleted as far as they tell, and when their changes expire."""
     totals: dict[str, int | None] = {}
     for name in ("consensus_keys", "locks"):
-        counts = [row[name] for row in report["regions"] if row.get(name) is not None]
+        counts = [row[name] for row in report["regions"] if row[name] is not None]
         totals[name] = sum(counts) if counts else None
     changes = (row for row in report["readable"] if row["topic"] in topics.OF_CHANGES)
-    times_s = (row["gone_by_s"] for row in changes if "gone_by_s" in row)
+    times_s = (row["gone_by_s"] for row in changes)
     return totals | {"gone_by_s": latest_s([report["gone_by_s"], *times_s])}
 
 
@@ -201,12 +181,11 @@ async def _search(
 ) -> dict[str, Any]:
     lines = get_lines(url, "/keys/remains", {"subject": subject, **params}, access)
     (result,) = [line async for line in lines]
-    untold = _unsearched("the node's release does not search for encryption keys", topics.KEYS)
-    return {"stored_keys": [], "unsearched_keys": [untold], **result}
+    return result
 
 
-def _unsearched(reason: str, topic: str | None = None) -> dict[str, str | None]:
-    return {"region": None, "topic": topic, "reason": reason}
+def _unsearched(reason: str) -> dict[str, str | None]:
+    return {"region": None, "topic": None, "reason": reason}
 
 
 async def _lagging_copies(offset: int, url: str, access: NodeAccess) -> list[str]:
@@ -240,34 +219,3 @@ async def _entities(
 ) -> list[dict[str, Any]]:
     lines = get_lines(url, "/state", {"prefix": subject, **params}, access)
     return [one async for one in lines if f"{one['entity']}/".startswith(f"{subject}/")]
-
-
-async def _waiting(offset: int, url: str, access: NodeAccess) -> list[str]:
-    """Return regions that are away or left, or take our keys and have not got so far."""
-    federation = await get_json(url, "/federation", access)
-    peers = federation["peers"]
-    distant = {
-        row["region"]: row["has_route"]
-        for row in federation.get("regions", ())
-        if row["state"] != "evicted" and all(peer["region"] != row["region"] for peer in peers)
-    }
-    away = {
-        peer["region"]
-        for peer in peers
-        if peer["state"] != "evicted" and all(link["state"] != "up" for link in peer["links"])
-    }
-    away |= {region for region, has_route in distant.items() if not has_route}
-    if not offset:  # there are no keys
-        return sorted(away)
-    rows = (await get_json(url, "/mirror", access))["topics"]
-    rows = [row for row in rows if row["topic"] == "dwcp.keys"]
-    # Without a region's keys we cannot know that all of the subject's were destroyed.
-    away |= distant.keys() - {row["from"] for row in rows if row["state"] == "up"}
-    # The offset of a copy that has stopped may be one of a topic that was recreated since.
-    stopped = (row for row in rows if row["state"] == "stopped")
-    away |= {row["to"] for row in stopped if row["from"] == federation["region"]}
-    copies = {
-        row["to"]: row["partitions"]["0"] for row in rows if row["from"] == federation["region"]
-    }
-    behind = {to for to, copy in copies.items() if copy["offset"] is not None}
-    return sorted(away | {to for to in behind if copies[to]["offset"] < offset})

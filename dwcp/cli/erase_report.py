@@ -27,7 +27,7 @@ def print_erasure(report: Json, *, is_pending: bool) -> None:
         console.print("some may belong to this subject; repeat on a node that has all master keys")
     for entity in () if is_pending else report["left"]:
         console.print(f"{entity['entity']} keeps {', '.join(entity['merged'])}:", style="red")
-        console.print("upgrade all nodes, and erase the subject again")
+        console.print("erase the subject again")
     _print_confirmations(report)
 
 
@@ -74,9 +74,7 @@ def _place(row: Json) -> str:
 
 
 def _print_expiry(row: Json) -> None:
-    if "gone_by_s" not in row:
-        console.print("  no date: that region's release does not tell the topic's settings")
-    elif row["gone_by_s"] is None:
+    if row["gone_by_s"] is None:
         console.print(f"  no date: {row['no_date']}")
     else:
         next_minute_s = 60 * math.ceil(row["gone_by_s"] / 60)
@@ -105,14 +103,9 @@ def _print_remedies(table: str, names: set[str]) -> None:
 
 def _print_consensus_keys(regions: list[Json]) -> None:
     for row in regions:
-        keys, locks = row.get("consensus_keys"), row.get("locks")
+        keys, locks = row["consensus_keys"], row["locks"]
         if keys or locks:
             console.print(f"{keys} consensus keys and {locks} locks deleted in {row['region']}")
-        elif keys is None and row["stage"] == "confirmed":
-            console.print(
-                f"any consensus keys and locks in {row['region']} are deleted: "
-                "an older release does not count them"
-            )
 
 
 def _print_confirmations(report: Json) -> None:
@@ -120,10 +113,7 @@ def _print_confirmations(report: Json) -> None:
     if confirmed := [region for region in reasons if region not in report["waiting"]]:
         console.print(f"confirmed by {', '.join(confirmed)}")
     for region in report["waiting"]:
-        reason = reasons.get(region, "it receives the erasure when its link is up")
-        reason = reason or "its mirror of dwcp.keys still holds the destroyed keys"
+        reason = reasons.get(region) or "its mirror of dwcp.keys still holds the destroyed keys"
         console.print(f"{region} has not confirmed yet: {reason}", style="red")
-    if report["request"] is None:
-        console.print("this node stores no erasures: repeat it if a region was away meanwhile")
-    elif report["waiting"] or not reasons:
+    if report["waiting"] or not reasons:
         console.print("the request is stored: `dwcp status` warns until all regions have confirmed")

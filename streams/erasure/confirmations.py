@@ -16,8 +16,6 @@ class Stage(enum.StrEnum):
     """The region has the request, and `reason` says what it lacks."""
     SILENT = enum.auto()
     """The region has not reported."""
-    TOO_OLD = enum.auto()
-    """The region has a node whose release cannot erase. Upgrade it."""
 
 
 class Confirmation(NamedTuple):
@@ -36,7 +34,7 @@ class Confirmation(NamedTuple):
 
 
 def confirmations(
-    entry: Entry, regions: Collection[str], too_old: Collection[str], partition_count: int
+    entry: Entry, regions: Collection[str], partition_count: int
 ) -> list[Confirmation]:
     """Return the stage of each region. None is blamed for another that has yet to carry it out."""
     carried_out = {region for region in regions if entry.report(region).is_carried_out}
@@ -48,9 +46,6 @@ def confirmations(
                 reason = f"it has yet to receive and erase the earlier writes of {uncovered}"
                 return Confirmation(region, Stage.WORKING, reason)
             return Confirmation(region, Stage.CONFIRMED)
-        if region in too_old:
-            reason = "a node there runs a release before 0.7.0: upgrade it"
-            return Confirmation(region, Stage.TOO_OLD, reason)
         if region not in entry.reports:
             reason = "it is silent, and receives the erasure when its link is up"
             return Confirmation(region, Stage.SILENT, reason)

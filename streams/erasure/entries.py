@@ -76,7 +76,7 @@ class Report(_Value):
         key_ids: The encryption keys that it has found to be stale.
         has_all_keys: They include all of its own.
         groups: The consensus groups from which it has deleted the subject's keys.
-        deleted: By group, what it deletes there. Nodes of release 0.7.0 neither count nor keep it.
+        deleted: By group, what it deletes there. A report that 0.7.0 has stored lacks it.
         is_carried_out: It has been through all of its stores, on all of its nodes.
         covers: The regions of which it holds nothing stale.
         finished_ms: When it saw that every region covers all; 0 until then.

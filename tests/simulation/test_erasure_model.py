@@ -48,7 +48,6 @@ class ErasingSite(Site):
         self.regions = SimpleNamespace(
             own=name,
             evicted=frozenset,
-            too_old=frozenset,
             orphans=frozenset,
             is_received=lambda *_: True,
             is_withheld=lambda *_: False,

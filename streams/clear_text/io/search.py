@@ -29,13 +29,9 @@ from streams.state.tables.io import catalog
 from streams.state.tables.shapes import Part, UsedShape
 from streams.topics import MERGED, SNAPSHOTS, table_of
 
-# It names the subject, as releases up to 0.6.0 need it.
-QUERY: Final = QueryKind("remains", Reveals.NOTHING_RESTRICTED)
-HASH_QUERY: Final = QueryKind("remains-by-hash", Reveals.NOTHING_RESTRICTED)
+QUERY: Final = QueryKind("remains-by-hash", Reveals.NOTHING_RESTRICTED)
 REPLY_S: Final = 10.0  # for another region's answer, after its time to search
-_NEEDS_ID: Final = "its release searches only by id, which residency.key_spaces withholds"
 _UNREAD_KEYS: Final = "it has keys with a schema that no row of the table has had yet"
-_KEYS_UNTOLD: Final = "its release does not search for encryption keys"
 _PARTS: Final = ("readable", "unsearched", "stored_keys", "unsearched_keys")
 
 _IsWanted = Callable[[str, LogRecord], bool]
@@ -95,10 +91,8 @@ class RemainsSearch:
         self._log = log_
         self._mirror = mirror
         self._queries = queries
-        self._membership = mirror.membership
         self._encryption = encryption
         queries.handlers[QUERY] = self._answer
-        queries.handlers[HASH_QUERY] = self._answer_by_hash
 
     async def search(self, subject: str, regions: list[str], search_s: float) -> Json:
         """Return what is `readable` here and in other regions, and what is `unsearched`.
@@ -117,33 +111,18 @@ class RemainsSearch:
                 _drop_dates_of_copies(report["stored_keys"], region)
         return report
 
-    def _may_learn(self, region: str, subject: str) -> bool:
-        """Tell whether an id may go to a region, and to all on the way."""
-        residency, key_space = self._membership.residency, key_space_of(subject)
-        hops = {region, *self._membership.path_to(region)}
-        return not any(key_space in residency.kept_from(hop) for hop in hops)
-
     async def _ask(self, region: str, subject: str, search_s: float) -> Json:
         fingerprint = Fingerprint.of(subject, os.urandom(SALT_BYTES).hex())
         key_space = Fingerprint.of(key_space_of(subject), fingerprint.salt).digest
-        kind, query = HASH_QUERY, fingerprint._asdict() | {"key_space": key_space}
-        is_too_old = region in self._membership.unable_to_erase()
-        if is_too_old and self._may_learn(region, subject):
-            kind, query = QUERY, {"subject": subject}
+        query = fingerprint._asdict() | {"key_space": key_space, "search_s": search_s}
         try:
-            timed = {**query, "search_s": search_s}
-            reply = await self._queries.ask(region, kind, timed, search_s + REPLY_S)
+            return await self._queries.ask(region, QUERY, query, search_s + REPLY_S)
         except LogError as error:
-            reason = _NEEDS_ID if is_too_old and kind == HASH_QUERY else str(error)
-            return {"unsearched": [_unsearched(region, None, reason)]}
-        return {"unsearched_keys": [_unsearched(region, KEYS_TOPIC, _KEYS_UNTOLD)]} | reply
+            return {"unsearched": [_unsearched(region, None, str(error))]}
 
     async def _answer(self, _peer: str, query: Json) -> Json:
-        return await self._search_here(_Wanted(str(query["subject"])), query["search_s"])
-
-    async def _answer_by_hash(self, _peer: str, query: Json) -> Json:
         fingerprint = Fingerprint(str(query["salt"]), str(query["digest"]))
-        wanted = _Wanted(fingerprint, str(query.get("key_space", "")))
+        wanted = _Wanted(fingerprint, str(query["key_space"]))
         return await self._search_here(wanted, query["search_s"])
 
     async def _search_here(self, wanted: _Wanted, search_s: float) -> Json:
@@ -253,7 +232,7 @@ def _notes_publishing(snapshot_record: LogRecord) -> bool:
 
 def _drop_dates_of_copies(key_rows: list[Json], source: str) -> None:
     """A quiet copy is compacted only after its source has written a closing record."""
-    reason = f"that needs {source}, which has not answered or runs an older release"
+    reason = f"that needs {source}, which has not answered"
     for row in key_rows:
         if row["topic"] == f"{source}.{KEYS_TOPIC}":
             row.update(RemovalDate(None, reason)._asdict())

@@ -106,8 +106,8 @@ class Eraser:
             await self._forget(keep_ms=0)
         if len(self._ledger.entries) >= REQUESTS_MAX:
             raise NotYetError(
-                f"{REQUESTS_MAX:,} erasures are unconfirmed: bring back, upgrade or evict the "
-                "regions that `dwcp status` names"
+                f"{REQUESTS_MAX:,} erasures are unconfirmed: bring back or evict the regions "
+                "that `dwcp status` names"
             )
         seen = await self._stores.applied()
         salt = min(self._ledger.index.salts, default=os.urandom(SALT_BYTES).hex())
@@ -125,10 +125,6 @@ class Eraser:
         await self._ledger.save([Entry(request=request, reports=reports)])
         return request.id
 
-    def too_old(self) -> frozenset[str]:
-        """Return the regions that cannot carry out a request."""
-        return self._regions.too_old()
-
     async def token(self) -> str:
         """Return a consistency token that covers our region's deletes; raises `LogError`."""
         ends = await self._log.end_offsets(topics.STATE)
@@ -144,12 +140,12 @@ class Eraser:
             raise InvalidChangeError("request", request_id, remedy)
 
     async def confirmations(self, request_id: str, wait_s: float) -> list[Confirmation]:
-        """Wait until all regions that can confirm a request have done so, and return all."""
+        """Wait until all regions have confirmed a request, and return their stages."""
         began_s, entry = now_s(), self._ledger.entries[request_id]
         while True:
             entry = self._ledger.entries.get(request_id, entry)
             found = self._confirmations(entry)
-            awaited = {c.region for c in found if c.stage in (Stage.WORKING, Stage.SILENT)}
+            awaited = {c.region for c in found if c.stage is not Stage.CONFIRMED}
             limit_s = max(wait_s, OWN_REGION_S) if self._own in awaited else wait_s
             if not awaited or now_s() - began_s >= limit_s:
                 return found
@@ -202,7 +198,7 @@ class Eraser:
 
     def _confirmations(self, entry: Entry) -> list[Confirmation]:
         regions, count = self._regions, self._view.store.partition_count
-        return confirmations(entry, regions.counted(), regions.too_old(), count)
+        return confirmations(entry, regions.counted(), count)
 
     async def _attempt(self, store: str, step: Callable[[], Awaitable[None]]) -> None:
         """Take a step that the next round repeats if it fails. Health tells what stays undone."""
@@ -354,8 +350,7 @@ class Eraser:
         covers = report.covers | {name for name, swept in work.swept.items() if swept >= stores}
         nodes = work.nodes | ({self._stores.node} if self._has_swept_groups(entry) else set())
         members = {member.node for member in self._stores.members()}
-        is_complete = bool(members) and members <= nodes and self._own in covers
-        is_carried_out = is_complete and self._own not in self._regions.too_old()
+        is_carried_out = bool(members) and members <= nodes and self._own in covers
         news = Report(covers=covers, is_carried_out=is_carried_out)
         if not report.finished_ms and entry.is_finished(self._regions.counted()):
             news = Report(finished_ms=wall_ms())

@@ -80,8 +80,7 @@ class FreshGuard:
         return bool(self._ledger.entries) and now_s() < self._active_until_s
 
     async def _protect(self, partition: int, arrivals: Iterable[_Arrival]) -> None:
-        too_old = self._regions.too_old()
-        threats = [one for one in arrivals if self._may_threaten(partition, one, too_old)]
+        threats = [one for one in arrivals if self._may_threaten(partition, one)]
         if not threats:
             return
         owned = self._partitions.get(partition)
@@ -93,7 +92,7 @@ class FreshGuard:
         for region in sorted({t.region for t in threats if self._is_doubtful(partition, t)}):
             entries = {e.id: e for t in threats for e in self._ledger.of_entity(t.entity_id)}
             await self._spreading.ask(region, entries.values())
-        threats = [one for one in threats if self._may_threaten(partition, one, too_old)]
+        threats = [one for one in threats if self._may_threaten(partition, one)]
         try:
             await write_scrubs(owned, self._regions.own, self._rescues(owned, threats))
         except RecordTooLargeError as error:  # the link must not stop for ever
@@ -102,7 +101,7 @@ class FreshGuard:
     def _judge(self, partition: int, entity_id: str) -> Judge:
         return Judge(self._ledger.of_entity(entity_id), partition, self._regions.evicted())
 
-    def _may_threaten(self, partition: int, arrival: _Arrival, too_old: frozenset[str]) -> bool:
+    def _may_threaten(self, partition: int, arrival: _Arrival) -> bool:
         entries = self._ledger.of_entity(arrival.entity_id)
         own = self._regions.own
         if not entries or any(partition not in entry.report(own).cuts for entry in entries):
@@ -110,8 +109,7 @@ class FreshGuard:
         if arrival.is_erasing:
             return True
         age = Judge(entries, partition).age(arrival.region, arrival.offset)
-        # A region that cannot carry a request out goes on writing as any other.
-        return age is Age.STALE or (age is Age.UNKNOWN and arrival.region not in too_old)
+        return age in (Age.STALE, Age.UNKNOWN)
 
     def _is_doubtful(self, partition: int, arrival: _Arrival) -> bool:
         age = self._judge(partition, arrival.entity_id).age(arrival.region, arrival.offset)

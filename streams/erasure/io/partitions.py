@@ -238,7 +238,7 @@ class PartitionSweeper:
         self._drop_cut_off_bases(stored)
         entity = self._shown(entity_id)
         assert entity is not None, "an emptied entity stays until it is collected"
-        # As late as the request, so that it also beats what an older release has yet to send.
+        # As late as the request, so that it also beats earlier writes that have yet to arrive.
         made_ms = max(entry.request.made_ms for entry in judge.entries)
         lowest = pack_stamp(max(min(made_ms, self._now_ms()) - 1, 0))
         age = repeatable_age(judge, self._regions, entity_id)
@@ -264,7 +264,7 @@ class PartitionSweeper:
         cut_off = {origin for origin in origins if self._is_cut_off(origin, entity_id)}
         private = {origin for origin in origins if regions.would_spread(origin, entity_id)}
         has_delete = entity.version is not None and entity.document is None
-        # The others get a delete first, which regions of older releases may need.
+        # The others get a delete first, because a record may name their entity.
         dropped = private | (cut_off if has_delete or entity.fields else set())
         # A delete holds no clear text, so it would leave although these writes do not.
         unsent = regions.withheld_clear_offsets(entity)

@@ -27,10 +27,6 @@ class Regions:
         """Return the regions that never will."""
         return frozenset(self._membership.evicted())
 
-    def too_old(self) -> frozenset[str]:
-        """Return the regions with a node that knows no requests."""
-        return self._membership.unable_to_erase()
-
     def orphans(self) -> frozenset[str]:
         """Return the regions whose changes no longer reach any other."""
         mute = (Standing.EVICTED, Standing.NOT_REPLICATED)

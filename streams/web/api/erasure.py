@@ -48,7 +48,7 @@ DESTROY_KEYS: Final = Operation(
     'Destroy the keys of a subject in all regions, {"subject": "patients/17"}',
     description="`keys` counts them, or is null without `encryption.keys`. `unread` counts the "
     "keys that the node cannot read. With `erase`, `request` is the id of the stored request, and "
-    "`too_old` lists the regions that cannot carry it out. `gone_by_s` is when this region's "
+    "`too_old` is empty. `gone_by_s` is when this region's "
     "state topics have dropped today's changes, or null if their settings do not tell. "
     "A node that only mirrors stores no request.",
     body=DestroyBody,

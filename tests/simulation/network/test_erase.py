@@ -1,7 +1,6 @@
 """`dwcp erase` says what it could not erase, and fails then."""
 
 import asyncio
-from unittest.mock import patch
 
 import pytest
 
@@ -51,19 +50,6 @@ async def test_counters_sets_and_concurrent_values_are_emptied(region):
 
     await region.node.write({"entity": SUBJECT, "document": {}})
     assert region.shown(SUBJECT) == {}
-
-
-async def test_a_node_that_stores_no_requests_gets_the_deletes(region):
-    with patch("streams.web.api.erasure.DestroyBody.__getattribute__", without_erase):
-        _, report = await erased(region, {"document": {"name": "Ann"}})
-
-    assert (report["request"], report["entities"], report["waiting"]) == (None, 1, [])
-    assert await region.document(SUBJECT) is None
-
-
-def without_erase(body, name):
-    """An older release ignores that field."""
-    return name != "erase" and object.__getattribute__(body, name)
 
 
 @pytest.mark.long

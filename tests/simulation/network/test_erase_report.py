@@ -3,15 +3,13 @@
 import asyncio
 import json
 import time
-from unittest.mock import patch
 
 import pytest
 
 from streams import topics
-from streams.clear_text.io.search import RemainsSearch
 from streams.erasure.entries import Report
 from tests.harness.erasures import erase, run_erase
-from tests.harness.simulated.erasure_regions import ANN, OLD, regions, write
+from tests.harness.simulated.erasure_regions import ANN, OLD, isolate, regions, write
 from tests.harness.web_node import ON, added_middleware, encrypted, one_region
 
 DAY_S = 86_400
@@ -128,21 +126,16 @@ async def test_an_encryption_key_is_reported_until_kafka_has_compacted_it(tmp_pa
 
 
 async def test_keys_that_cannot_be_searched_are_said_to_be(tmp_path):
-    search_here = RemainsSearch._search_here
-
-    async def as_older_release_in_b(search, *arguments):
-        reply = await search_here(search, *arguments)
-        is_old = search._region == "b"
-        return {part: reply[part] for part in ("readable", "unsearched")} if is_old else reply
-
-    async with regions("ab", **encrypted(tmp_path, "patients")) as (a, b):
+    async with regions("ab", **encrypted(tmp_path, "patients")) as world:
+        a, b = world
         await write(b, document=OLD)
         await asyncio.sleep(10)
-        with patch.object(RemainsSearch, "_search_here", as_older_release_in_b):
-            code, report = await erase(a.node, ANN, 30)
-            assert (code, [row["region"] for row in report["unsearched_keys"]]) == (0, ["b"])
-            assert [row["gone_by_s"] for row in report["stored_keys"]] == [None]
+        isolate(world, "b")
+        code, report = await dry_run(a)
+        assert (code, [row["region"] for row in report["unsearched"]]) == (1, ["b"])
+        assert ["needs b" in row["no_date"] for row in report["stored_keys"]] == [True]
 
+        world.heal()
         await b.restart(encryption={"keys": None, "key_spaces": ()})
         await asyncio.sleep(10)
         code, report = await dry_run(b)
@@ -170,7 +163,7 @@ async def test_the_consensus_keys_and_locks_of_each_region_are_counted():
         ]
 
 
-def test_a_group_that_an_older_node_has_swept_leaves_the_count_unknown():
+def test_a_stored_report_without_a_groups_count_leaves_the_count_unknown():
     counted = Report(groups={"regional@1"}, deleted={"regional@1": (2, 1)})
 
     assert counted.join(Report(deleted={"regional@1": (1, 0)})).deleted_total() == (2, 1)
