@@ -50,20 +50,29 @@ RANGE = {
     "target_to": 11,
     "schema_ids": False,
 }
-COMMAND = "mirror verify orders --from eu --to us --url http://127.0.0.1:2 --source-url "
+COMMAND = "mirror verify orders --from eu --to us --url http://us --source-url http://eu"
+
+
+def serve(monkeypatch, ranges, sum_of, topics=()):
+    """Answer as two regions without a link; `sum_of` takes the URL and the query."""
+
+    async def answer(url, path, _access):
+        if path == "/status":
+            return {"region": urlsplit(url).hostname}
+        if path.startswith("/mirror/checksum"):
+            return {"sum": sum_of(url, dict(parse_qsl(urlsplit(path).query)))}
+        return {"ranges": ranges, "partitions": [], "topics": topics, "silent": [], "source": None}
+
+    monkeypatch.setattr(mirror_verify, "get_json", answer)
 
 
 def test_a_difference_is_named_and_ends_with_exit_code_1(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def answer(url: str, path: str, _access: object) -> dict[str, Any]:
-        if path.startswith("/mirror/ranges"):
-            return {"ranges": [RANGE]}
-        return {"sum": [4, url]}
-
-    monkeypatch.setattr(mirror_verify, "get_json", answer)
-    found = CliRunner().invoke(main, COMMAND + "http://127.0.0.1:1")
+    serve(monkeypatch, [RANGE], lambda url, _: [4, url])
+    found = CliRunner().invoke(main, COMMAND)
     assert found.exit_code == 1
     assert "orders/3, offsets 5 to 9: 4 records, 4 in the copy, and they differ" in found.stdout
-    found = CliRunner().invoke(main, COMMAND + "http://127.0.0.1:2 --json")
+    serve(monkeypatch, [RANGE], lambda *_: [4, "same"])
+    found = CliRunner().invoke(main, COMMAND + " --json")
     assert (found.exit_code, json.loads(found.stdout)["records"]) == (0, 4)
 
 
@@ -71,11 +80,8 @@ def test_a_difference_is_named_and_ends_with_exit_code_1(monkeypatch: pytest.Mon
 def test_nothing_to_compare_ends_with_exit_code_1(
     monkeypatch: pytest.MonkeyPatch, gone: int
 ) -> None:
-    async def answer(_url: str, path: str, _access: object) -> dict[str, Any]:
-        return {"ranges": [RANGE] * gone} if path.startswith("/mirror/ranges") else {"sum": None}
-
-    monkeypatch.setattr(mirror_verify, "get_json", answer)
-    found = CliRunner().invoke(main, COMMAND + "http://127.0.0.1:1")
+    serve(monkeypatch, [RANGE] * gone, lambda *_: None)
+    found = CliRunner().invoke(main, COMMAND)
     assert found.exit_code == 1
     assert "no records to compare" in found.stdout
     assert ("1 ranges skipped: deleted by retention" in found.stdout) == bool(gone)
@@ -84,11 +90,8 @@ def test_nothing_to_compare_ends_with_exit_code_1(
 def test_a_topic_that_the_source_no_longer_lists_fails_the_comparison(monkeypatch):
     missing = {"topic": "orders-2", "state": "waiting", "reason": "SourceTopicMissing"}
 
-    async def answer(_url, _path, _access):
-        return {"ranges": [RANGE], "topics": [missing], "sum": [4, "same"]}
-
-    monkeypatch.setattr(mirror_verify, "get_json", answer)
-    result = CliRunner().invoke(main, COMMAND + "http://127.0.0.1:1 --wait 0")
+    serve(monkeypatch, [RANGE], lambda *_: [4, "same"], [missing])
+    result = CliRunner().invoke(main, COMMAND + " --wait 0")
 
     assert result.exit_code == 1
     assert "orders-2: an unknown number of offsets" in result.stdout
@@ -104,15 +107,13 @@ def test_small_ranges_are_compared_together_and_a_difference_is_still_located(
     ]
     requests = []
 
-    async def answer(url, path, _access):
-        if not path.startswith("/mirror/checksum"):
-            return {"ranges": ranges}
-        requests.append(query := dict(parse_qsl(urlsplit(path).query)))
+    def sum_of(url, query):
+        requests.append(query)
         offsets = range(int(query["from_offset"]), int(query["to_offset"]))
-        return {"sum": [len(offsets), url if damaged in offsets else "same"]}
+        return [len(offsets), url if damaged in offsets else "same"]
 
-    monkeypatch.setattr(mirror_verify, "get_json", answer)
-    result = json.loads(CliRunner().invoke(main, COMMAND + "http://127.0.0.1:1 --json").stdout)
+    serve(monkeypatch, ranges, sum_of)
+    result = json.loads(CliRunner().invoke(main, COMMAND + " --json").stdout)
 
     different = [range_["from_offset"] for range_ in result["different"]]
     assert different == ([] if damaged is None else [damaged])

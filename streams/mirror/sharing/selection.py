@@ -70,7 +70,7 @@ class Selection:
 
 
 class Label(NamedTuple):
-    """What a process tells its group. It travels as a role, which every release passes on."""
+    """What a process tells its group. It travels as a role, where 0.8.0 looks for it."""
 
     started_ms: int
     digest: str

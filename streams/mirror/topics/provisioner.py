@@ -337,7 +337,7 @@ class Provisioner:
     ) -> None:
         """Let an existing topic be written to, unless its settings still alter records."""
         assert plan.before is not None, "it exists"
-        # Every release counts this cause as one that loses no record.
+        # Readiness counts this cause as one that loses no record.
         topic.held_back = Problem(Cause.SETTING_REFUSED, plan.held_back) if plan.held_back else None
         if topic.rule.paused and not accepted:
             return
