@@ -48,6 +48,7 @@ OTHER_FIELDS = {
     "since_ms": None,
     "hashing": WHOLE.to_json(),
     "left_out": [],
+    "is_proposal": False,
     "within_s": 5,
 }
 LISTS = {
@@ -57,6 +58,7 @@ LISTS = {
     "patterns": ["billing"],
     "is_fresh": True,
     "versions": [],
+    "skipped": [],
 }
 
 
