@@ -50,7 +50,8 @@ RANGE = {
     "target_to": 11,
     "schema_ids": False,
 }
-COMMAND = "mirror verify orders --from eu --to us --url http://us --source-url http://eu"
+EU, US = "http://127.0.0.1:1", "http://127.0.0.1:2"
+COMMAND = f"mirror verify orders --from eu --to us --url {US} --source-url {EU}"
 
 
 def serve(monkeypatch, ranges, sum_of, topics=()):
@@ -58,7 +59,7 @@ def serve(monkeypatch, ranges, sum_of, topics=()):
 
     async def answer(url, path, _access):
         if path == "/status":
-            return {"region": urlsplit(url).hostname}
+            return {"region": "eu" if url == EU else "us"}
         if path.startswith("/mirror/checksum"):
             return {"sum": sum_of(url, dict(parse_qsl(urlsplit(path).query)))}
         return {"ranges": ranges, "partitions": [], "topics": topics, "silent": [], "source": None}
