@@ -20,5 +20,5 @@ _BY_HEADER: Final = {absence.encode(): absence for absence in Absence}
 
 
 def absence_in(headers: Iterable[tuple[str, bytes]]) -> Absence | None:
-    """Return what a tombstone's headers say; None for one of release 0.4.0 or earlier."""
+    """Return what a tombstone's headers say; None for one without the header."""
     return _BY_HEADER.get(dict(headers).get(ABSENCE_HEADER, b""))

@@ -3,7 +3,7 @@
 Such a *timed* change is an ordinary late one, so every release applies it alike. Its hybrid
 timestamp is the event's time, with the fraction of the millisecond as the count.
 
-A change as JSON in `dwcp.state` cannot have one, because older nodes would refuse that record.
+A change as JSON in `dwcp.state` cannot have one: that format has no such field.
 """
 
 import re

@@ -1,7 +1,7 @@
 """What a time mark says about its partition, in the header `dwcp-mark`. Pure.
 
 Producers append to `dwcp.state` while no node serves it, so an append time alone does not show that
-a heartbeat over HTTP could have been stored. Releases up to 0.5.0 ignore the header.
+a heartbeat over HTTP could have been stored.
 """
 
 from collections.abc import Iterable

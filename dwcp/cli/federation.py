@@ -69,11 +69,12 @@ def join(  # noqa: PLR0913 - one for each option
 
     It does not wait for a connection: `dwcp federation list` shows whether the link is up.
     """
-    body: dict[str, object] = {"region": region, "addresses": list(addresses)}
-    if from_file:  # earlier releases refuse the field
-        body["from_file"] = True
-    if is_tentative:
-        body["is_tentative"] = True
+    body = {
+        "region": region,
+        "addresses": list(addresses),
+        "from_file": from_file,
+        "is_tentative": is_tentative,
+    }
     _report(asyncio.run(post_json(url, "/federation/join", body, access)), as_json=as_json)
 
 
@@ -143,11 +144,7 @@ def evict(  # noqa: PLR0913 - one for each option
         click.echo(_sign_of_life(region, url, access), err=True)
         warning = f"Evicting {region}. It can return only under a new name, with an empty Kafka."
         terminal.pause(warning, f"{region} was not evicted.")
-    body: dict[str, object] = {"region": region}
-    if if_silent:  # earlier releases refuse the field
-        body["if_silent"] = True
-    if accept_missing:
-        body["accept_missing"] = True
+    body = {"region": region, "if_silent": if_silent, "accept_missing": accept_missing}
     found = asyncio.run(post_json(url, "/federation/evict", body, access))
     _report(found, as_json=as_json)
 
@@ -159,7 +156,7 @@ def _sign_of_life(region: str, url: str, access: NodeAccess) -> str:
     except NodeError as error:  # an eviction needs no right to read
         return f"Cannot tell whether {region} answers: {error}"
     links = [link for peer in known["peers"] if peer["region"] == region for link in peer["links"]]
-    routed = [row["region"] for row in known.get("regions", ()) if row.get("has_route")]
+    routed = [row["region"] for row in known["regions"] if row["has_route"]]
     if region in routed or any(link["state"] in ("up", "path", "refused") for link in links):
         return f"{region} still answers. `dwcp federation leave` ends its links, and can be undone."
     return f"This node does not hear from {region}, but it may only be cut off."
@@ -180,7 +177,7 @@ def list_(url: str, access: NodeAccess, *, as_json: bool) -> None:
         for link in links:
             table.add_row(peer["region"], state, link["address"], link["state"])
     peers = {peer["region"] for peer in found["peers"]}
-    for row in found.get("regions", ()):
+    for row in found["regions"]:
         if row["region"] not in peers:
             neighbours = ", ".join(row["neighbours"] or ["unknown"])
             table.add_row(row["region"], row["state"], "-", f"none; its peers: {neighbours}")
@@ -193,7 +190,7 @@ def list_(url: str, access: NodeAccess, *, as_json: bool) -> None:
             f"{one['buckets_left']} of {one['buckets']} buckets left, {one['bytes']:,} bytes "
             "received"
         )
-    for row in found.get("giving_state", ()):  # older nodes do not say
+    for row in found["giving_state"]:
         console.print(
             f"partition {row['partition']} is giving state to {row['peer']}: "
             f"{row['buckets_left']} of {row['buckets']} buckets left, {row['bytes']:,} bytes sent"

@@ -4,7 +4,6 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from http import HTTPStatus
 from typing import Any
 
 import click
@@ -17,7 +16,7 @@ from dwcp.cli.output import console, emit_json, json_option, progress_console
 from dwcp.client.http import NodeAccess
 from dwcp.client.keys import key_commands
 from dwcp.client.shared import KeyCommands, KeyValue
-from schemas.errors import ConfigError, NodeError
+from schemas.errors import ConfigError
 from schemas.text.arguments import json_or_text
 
 
@@ -125,12 +124,7 @@ async def _dump_of_kafka(client: dict[str, Any], source: str) -> Mapping[str, tu
 async def _dump_of_node(node: NodeInstead, source: str) -> Mapping[str, tuple[Any, int]]:
     from dwcp.client.recovery.region_keys import read_dump  # noqa: PLC0415 - for a fast `--help`
 
-    try:
-        dumped = await read_dump(node.url, node_access(node.credentials), source)
-    except NodeError as error:
-        if error.status != HTTPStatus.NOT_FOUND:  # releases up to 0.6.0 serve no dump
-            raise
-        raise ConfigError("--url", node.url, node.remedy) from error
+    dumped = await read_dump(node.url, node_access(node.credentials), source)
     if not dumped.groups:
         remedy = "this region has no such log: mirror dwcp.log, or enable consensus"
         raise ConfigError("--source", source, remedy)

@@ -54,7 +54,7 @@ def status(url: str, access: NodeAccess, peers: tuple[str, ...], *, as_json: boo
             probes.append(asyncio.run(post_json(url, "/links/probe", {"peer": peer}, access)))
     answer = asyncio.run(get_json(url, "/links", access))
     links = answer["links"]
-    capacities = answer.get("capacities", [])  # nodes up to 0.4.0 have none
+    capacities = answer["capacities"]
     if as_json:
         emit_json({"links": links, "capacities": capacities, "probes": probes})
     else:

@@ -113,20 +113,12 @@ def watch(
     """Print each changed entity as a JSON line, until Ctrl-C."""
     params = _filter_params(prefix, **filters) | ({} if start is None else {"from": start})
     with suppress(KeyboardInterrupt):
-        asyncio.run(_lines(_watched(url, params, access), count))
+        asyncio.run(_lines(get_lines(url, "/watch", params, access), count))
 
 
 def _filter_params(prefix: str, kind: str | None = None, **others: Any) -> dict[str, Any]:
     given = {"type": kind, **others}
     return {"prefix": prefix} | {name: value for name, value in given.items() if value}
-
-
-async def _watched(
-    url: str, params: dict[str, str], access: NodeAccess
-) -> AsyncGenerator[dict[str, Any], None]:
-    async with aclosing(get_lines(url, "/watch", params, access)) as lines:
-        async for line in lines:
-            yield line
 
 
 @state.command()

@@ -49,8 +49,6 @@ async def complete_dump(url: str, access: NodeAccess) -> AsyncGenerator[dict[str
         NodeError: The node does not answer, or has not heard of a region since.
     """
     status = await get_json(url, "/status", access)
-    if "merge_rules" not in status:
-        raise NodeError(f"{url} cannot tell whether its dump is complete: upgrade it")
     await asyncio.sleep(STALENESS_S)
     params = {"deleted": "true", "max_staleness_s": str(STALENESS_S)}
     async with contextlib.aclosing(dump_lines(url, params, access)) as lines:

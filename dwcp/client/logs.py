@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final, cast
 from connectors.urls import named_path
 from dwcp.client.http import NodeAccess, NodeClient, connected, get_json
 from dwcp.client.shared import ClientError, Logs, Request
-from schemas.errors import NodeError
 
 if TYPE_CHECKING:
     from streams.service_logs.summary import LogStatus, LogSummary
@@ -49,10 +48,7 @@ class RegionLogs(Logs):
     async def summary(self, name: str, origin: str = "", epoch: int | None = None) -> "LogSummary":
         """Describe a log, once the node has read it to its end."""
         answer = await self.describe_log(name, origin=origin, epoch=epoch)
-        if "epoch" not in answer:
-            raise NodeError("this node runs a release before 0.5.0: upgrade it")
-        newest_tail = [answer["stranded"]] if answer["stranded"] else []  # all that 0.5.0 reports
-        return cast("LogSummary", {"stranded_tails": newest_tail} | answer)
+        return cast("LogSummary", answer)
 
     async def rows(self) -> "list[LogStatus]":
         """Return the status of each log, also of those that the node had not read yet."""
@@ -60,7 +56,7 @@ class RegionLogs(Logs):
             with _any_answer():  # the row says what is wrong with the log
                 await self.summary(name, origin)
         status = await self._nodes.ask(Request("/status"))
-        return cast("list[LogStatus]", status.get("service_logs", []))
+        return cast("list[LogStatus]", status["service_logs"])
 
     async def unconfirming_targets(self, name: str) -> list[str]:
         """Return the targets of this region's log that are silent, or do not take its entries."""
@@ -84,6 +80,6 @@ async def region_logs(url: str, access: NodeAccess) -> AsyncIterator[RegionLogs]
     """Give the logs of a node's region, and raise what the block lets through as `NodeError`."""
     federation = await get_json(url, "/federation", access)
     region = federation["region"]
-    known = {row["region"] for row in (*federation["peers"], *federation.get("regions", ()))}
+    known = {row["region"] for row in (*federation["peers"], *federation["regions"])}
     async with connected(url, "/logs", access) as node:
         yield RegionLogs(node, region, known - {region})

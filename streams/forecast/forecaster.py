@@ -302,7 +302,7 @@ class LinkForecaster:
         if self._expert is not None:
             weights = [horizon.expert_weight for horizon in self._horizons.values()]
             experts[self._expert.name] = {"weights": weights, "model": self._expert.dump()}
-        # Earlier releases refuse new fields in "level" and "horizons", but ignore other keys.
+        # `load` refuses new fields in "level" and "horizons", but ignores other keys.
         state = {"level": asdict(self._level), "horizons": learnt, "experts": experts}
         state["spots"] = asdict(self._spots)
         return json.dumps(_rounded(state), separators=(",", ":"))

@@ -51,7 +51,7 @@ DECISION_S: Final = 300.0
 _ROUTINE_PROBE_S: Final = 3_600.0  # between probes for graphs that have not changed
 _FORECASTS_READ: Final = 5_000
 _BUDGET_SHARE: Final = 0.5  # the rest is for operators and moves
-_ASSUMED_HEADER: Final = "dwcp-assumed-links"  # in the value, earlier releases could not read it
+_ASSUMED_HEADER: Final = "dwcp-assumed-links"  # the value's schema has no field for them
 
 
 class _OvertakenError(Exception):
@@ -160,7 +160,7 @@ async def take_placements(placements: Placements, update: Update) -> None:
 
 
 async def write_graph(log_: Log, graph: Record) -> None:
-    """Append a checked graph, as Avro, which nodes of earlier releases read too."""
+    """Append a checked graph, as Avro."""
     fields = dict(graph)
     headers = (SPLIT_CYCLES_HEADER,) if fields.pop("split_cycles", False) else ()
     record = NewRecord(graph["name"].encode(), encode_event("TaskGraph", fields), headers)
@@ -393,7 +393,7 @@ def _event(record: LogRecord, name: str) -> Record | None:
 
 
 def _assumed_links(headers: Headers) -> list[list[str]] | None:
-    """Return None for a placement of an earlier release or another tool."""
+    """Return None for a placement without this header, such as another tool's."""
     try:
         links = json.loads(dict(headers).get(_ASSUMED_HEADER) or b"")
         return [[str(source), str(target)] for source, target in links]

@@ -10,7 +10,7 @@ from streams import topics
 from streams.placement.graph import TaskGraph
 from streams.placement.readers import is_json, read_graph
 
-# Not a field of the schema, because nodes of earlier releases could not decode such a graph.
+# The graph's schema has no field for it.
 SPLIT_CYCLES_HEADER: Final = ("dwcp-split-cycles", b"true")
 
 

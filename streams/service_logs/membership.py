@@ -58,8 +58,8 @@ class Copy(Message):
     snapshot_index: int | None
     leader_term: int
     has_opt_in: bool
-    has_empty_snapshot: bool = False
-    is_incomplete: bool = False
+    has_empty_snapshot: bool
+    is_incomplete: bool
 
     @property
     def is_original(self) -> bool:
@@ -125,8 +125,7 @@ class Survey(Message):
         intact = [copy for copy in self.copies if not self._has_lost_records(copy)]
         if not intact:
             return None
-        # 0.5.0 reports no empty snapshot, and does not hand over what one covers.
-        best = max(intact, key=lambda c: (c.lineage.epoch, c.position, c.has_empty_snapshot))
+        best = max(intact, key=lambda c: (c.lineage.epoch, c.position))
         return next((c for c in self.holdings[home].copies if c.has_content_of(best)), best)
 
     def has_second_log(self, region: str) -> bool:

@@ -12,7 +12,7 @@ _LAYOUT: Final = struct.Struct(">q8sIqq")
 
 
 class Progress(NamedTuple):
-    """How far a history reaches. Releases up to 0.4.0 tell only the first two fields."""
+    """How far a history reaches. A log without failover has only the first two fields."""
 
     last_index: int = 0
     checksum: bytes = b""

@@ -1,12 +1,10 @@
 """A staging node runs with the file of the region west, on a Kafka of its own."""
 
 import asyncio
-from dataclasses import replace
 
 import pytest
 
 from connectors.log import NewRecord, TopicSpec
-from dwcp.node.link_identity import LinkIdentity
 from streams import topics
 from tests.harness.simulated.nodes.node import READY_S
 from tests.harness.simulated.nodes.world import LEAN, Region, Timers, World
@@ -32,17 +30,6 @@ def other_west(world, **settings):
         copy.cluster.create(TopicSpec(name, 1))
     copy.cluster.append("orders", 0, NewRecord(b"", b"staging"))
     return copy
-
-
-def as_older_release(monkeypatch, *regions):
-    """Let nodes name their log only once they have held a partition, as up to 0.6.0."""
-    identity = LinkIdentity.current
-
-    def older_identity(module):
-        is_older = module._node.config.kafka.bootstrap in [region.bootstrap for region in regions]
-        return replace(identity(module), kafka_id="") if is_older else identity(module)
-
-    monkeypatch.setattr(LinkIdentity, "current", older_identity)
 
 
 async def mirroring(world):
@@ -85,18 +72,16 @@ async def is_refused(copy):
     return link["state"] == "refused" and "region_log" in link["error"]
 
 
-@pytest.mark.long_except("older copy-west-0", "older copy-staging")
+@pytest.mark.long_except("state-west-0", "state-staging")
 @pytest.mark.parametrize("name", ["west-0", "staging"])
-@pytest.mark.parametrize("layout", ["state", "stateless west", "stateless east", "older copy"])
-async def test_it_is_refused_and_changes_nothing(monkeypatch, layout, name):
+@pytest.mark.parametrize("layout", ["state", "stateless west", "stateless east"])
+async def test_it_is_refused_and_changes_nothing(layout, name):
     async with new_world() as world:
         if layout.startswith("stateless"):
             world[layout.split()[1]].configure(**STATELESS)
         await mirroring(world)
         before = what_east_knows(world)
         copy = other_west(world, node=name, residency={"key_spaces": {"patients": []}})
-        if layout == "older copy":
-            as_older_release(monkeypatch, copy)
         copy.launch().on_call = lambda _: pause_s(0.1)  # it dials before it holds a partition
         await joined(copy)
         await pause_s(REDIALS_S)
@@ -200,13 +185,10 @@ async def test_a_region_may_be_rebuilt_without_state(former_settings):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_older", [False, True])
-async def test_a_restarted_node_replaces_its_dead_session(monkeypatch, is_older):
+async def test_a_restarted_node_replaces_its_dead_session():
     async with new_world() as world:
         east, west = world
         east.configure(link={"silence_ms": 60_000})
-        if is_older:
-            as_older_release(monkeypatch, west)
         await mirroring(world)
         ((_, _, count),) = links(east)
         west.node.unplug()
@@ -214,14 +196,3 @@ async def test_a_restarted_node_replaces_its_dead_session(monkeypatch, is_older)
         west.group.expel(west.node)
         await west.launch(node="west-0").ready()
         await world.until(lambda: links(east)[0][2] > count, 1, "new session")
-
-
-@pytest.mark.parametrize(("group", "within_s"), [({}, 5), ({"id": "mirrors"}, 40)])
-async def test_an_older_node_without_partitions_links(monkeypatch, group, within_s):
-    async with new_world() as world:
-        east, west = world
-        as_older_release(monkeypatch, west)
-        await mirroring(world)
-        await west.launch(state={"enabled": False}, group=group).ready()
-        await pause_s(within_s)
-        assert [row[:2] for row in links(east)] == [("west-0", "up"), ("west-1", "up")]

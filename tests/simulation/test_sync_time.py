@@ -1,20 +1,12 @@
 """A sync costs a round trip, and ends when its time is up."""
 
 import asyncio
-import json
 import time
 
 import pytest
 from dwcp_client import DwcpError
 
-from streams.state.gossip.remote import RemoteState
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
-
-
-async def tell_offsets_once(self, tunnel):
-    """As releases up to 0.6.0 answer."""
-    _, vector = self.exchange.partitions.get(tunnel.partition).applied()
-    tunnel.send(json.dumps(vector).encode())
 
 
 async def seconds_of(call):
@@ -23,11 +15,7 @@ async def seconds_of(call):
     return time.monotonic() - began_s
 
 
-@pytest.mark.long_except("older")
-@pytest.mark.parametrize("peer", ["current", "older"])
-async def test_a_sync_waits_for_no_heartbeat_and_no_other_region(peer, monkeypatch):
-    if peer == "older":
-        monkeypatch.setattr(RemoteState, "_tell_offsets", tell_offsets_once)
+async def test_a_sync_waits_for_no_heartbeat_and_no_other_region():
     async with World(["east", "west", "north"], settings=LEAN, rare=Timers.BESIDE_STATE) as world:
         await world.start()
         east = await world.enter_async_context(world["east"].client())

@@ -25,9 +25,15 @@ def post(monkeypatch):
 @pytest.mark.parametrize(
     ("known", "said"),
     [
-        ({"peers": [{"region": "b", "links": [{"state": "up"}]}]}, "b still answers"),
+        (
+            {"peers": [{"region": "b", "links": [{"state": "up"}]}], "regions": []},
+            "b still answers",
+        ),
         ({"peers": [], "regions": [{"region": "b", "has_route": True}]}, "b still answers"),
-        ({"peers": [{"region": "b", "links": [{"state": "down"}]}]}, "may only be cut off"),
+        (
+            {"peers": [{"region": "b", "links": [{"state": "down"}]}], "regions": []},
+            "may only be cut off",
+        ),
         (NodeError("no right to read"), "Cannot tell"),
     ],
 )
@@ -67,9 +73,9 @@ def test_only_a_foreground_job_without_redirections_is_at_a_terminal(monkeypatch
 
 
 @pytest.mark.parametrize(("command", "field"), [("evict", "if_silent"), ("join", "from_file")])
-def test_a_field_that_releases_refuse_is_sent_only_when_asked_for(post, command, field):
+def test_a_flag_reaches_the_node(post, command, field):
     words = [command, *WORDS[1:]]
     CliRunner().invoke(commands.federation, words)
     CliRunner().invoke(commands.federation, [*words, f"--{field.replace('_', '-')}"])
 
-    assert [call.args[2].get(field) for call in post.call_args_list] == [None, True]
+    assert [call.args[2][field] for call in post.call_args_list] == [False, True]

@@ -23,7 +23,7 @@ from streams.monitoring.causes import first_causes
 from streams.monitoring.health import ALIKE_SHOWN, verdict_of
 from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity, link_with
 from streams.state.gossip.status import OriginRoute, Reason
-from streams.web.console.problems import briefed_outages, joint_verdict, region_outages
+from streams.web.console.problems import briefed_outages, region_outages
 from tests.harness.certs import Certificates
 from tests.harness.statuses import health
 
@@ -107,7 +107,7 @@ def test_the_console_blames_no_region_that_a_sibling_reaches_or_that_answers_it(
     linked = {"outages": [], "links": [{"from": "us", "to": "eu", "state": "up"}]}
 
     assert (len(region_outages([cut_off])), region_outages([cut_off, linked])) == (1, [])
-    (shown,) = briefed_outages([cut_off, {"region": "us"}], [], 9_000)
+    (shown,) = briefed_outages([cut_off, {"region": "us", "outages": []}], [], 9_000)
     assert shown["briefing"]["title"] == "The link between us and eu is down"
 
 
@@ -186,11 +186,6 @@ def test_many_problems_of_one_kind_hide_no_other():
         "other problems of this kind: 7",
         "risk",
     ]
-
-
-def test_the_console_does_not_take_an_older_node_for_healthy():
-    views = [{"problems": []}, {"region": "us", "node": "us-1"}]
-    assert [joint_verdict(views[:count])["health"] for count in (1, 2)] == ["ok", "unknown"]
 
 
 @pytest.mark.parametrize("delay_s", [0, 5, 48, 1_000])

@@ -96,7 +96,7 @@ class LinksModule(Module):
             self._end_inbound,
         )
         self._remote = RemoteState(exchange, exchange.verifier)
-        kafkas = PeerKafkas(exchange, node.settings, plan.outgoing.by_peer)
+        kafkas = PeerKafkas(exchange, node.settings)
         channels = link_channels(exchange, kafkas, mover, mirror)
         self.ends = ends = LinkEnds(node, plan, channels, self._own_nodes, self._on_peers)
         self.senders = ends.senders

@@ -34,7 +34,7 @@ from streams.resources.account import (
 PUBLISH_S: Final = 1.0
 ATTEMPTS: Final = 50
 NAME_CHARS_MAX: Final = 256  # as JSON, so that a full account fits one consensus value
-UNKNOWN_KIND: Final = "?"  # any kind will do for a release; nodes up to 0.4.0 refuse an empty one
+UNKNOWN_KIND: Final = "?"  # any kind will do to end a grant
 _RESERVE: Final = QueryKind("resource-reserve", Reveals.NOTHING_RESTRICTED)
 _RELEASE: Final = QueryKind("resource-release", Reveals.NOTHING_RESTRICTED)
 _LENDER: Final = QueryKind("resource-lender", Reveals.NOTHING_RESTRICTED)

@@ -156,8 +156,6 @@ async def write_checkpoint(
 
     Another upload may have followed that at `index`, and `sha256` does not vouch for that one.
     """
-    if trims:  # first, because nodes of earlier releases trim as soon as they read the checkpoint
-        await stored.save_stranded()
     async with stored.writing:
         history = stored.history
         own = _snapshot_at(history, index)

@@ -1,8 +1,8 @@
 """Appends to a log's topic only if no other record has come in between.
 
-Readers let a later term overwrite, and earlier releases must reach the same verdicts. So no field
-of a record can forbid that. The record is written in a transaction instead, which commits only if
-the record stands at the offset where its writer had stopped reading.
+Readers let a later term overwrite, and no field of a record can forbid that. The record is written
+in a transaction instead, which commits only if the record stands at the offset where its writer had
+stopped reading.
 
 A node that cannot use transactions appends without this check. Two such nodes can both succeed.
 """

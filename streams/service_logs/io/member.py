@@ -176,13 +176,11 @@ class Member:
     async def ask(self, name: str, region: str, told: LogMembership) -> Holding | LogError:
         """Return the `holding` of another region, or why it gave none."""
         membership = told.model_dump(mode="json")
-        query = {"log": name, "index": 0, "subscribe": False, "membership": membership}
+        query = {"log": name, "membership": membership}
         try:
             reply = await self.queries.ask(region, QUERY, query, ANSWER_S)
         except LogError as error:
             return error
-        if "holding" not in reply:
-            return Holding(is_supported=False, has_plain_log=False, membership=LogMembership())
         return Holding.model_validate(reply["holding"])
 
     def copy_of(self, stored: StoredLog) -> Copy:

@@ -14,22 +14,19 @@ from typing import Final
 from pydantic import ValidationError
 
 from schemas.errors import DwcpError, LogError
-from streams.links.io.queries import WORKERS
 from streams.mirror.model.readiness_rows import LogReadiness, Verdict, finding
 from streams.service_logs.errors import ForceNeededError, NotOptedInError
 from streams.service_logs.io.catalog import FRESH_S
 from streams.service_logs.io.member import ANSWER_S, Member
 from streams.service_logs.io.regions import QUERY
-from streams.service_logs.membership import Holding, LogMembership, Message, Survey
+from streams.service_logs.membership import Holding, Message, Survey
 from streams.service_logs.promotion import LOGS_MAX, check_after_loss, no_target, without_origin
 
 _NO_ANSWER: Final = "it has not reported this log in time"
 
 
 class _Reply(Message):
-    """Release 0.5.0 ignores `logs`, and sends no `holdings`."""
-
-    holdings: dict[str, Holding] | None = None
+    holdings: dict[str, Holding]
 
 
 class PromotionCheck:
@@ -63,28 +60,17 @@ class PromotionCheck:
                     tasks.create_task(self._ask(region, batch))
 
     async def _ask(self, region: str, names: Sequence[str]) -> None:
-        query = {"logs": names, "log": names[0], "index": 0, "subscribe": False}
-        holdings: dict[str, Holding] | None
+        query = {"logs": names, "log": names[0]}  # 0.8.0 looks for `log` in every query
         try:
             if region == self._region:
                 holdings = await self._member.known_holdings(names)
             else:
                 reply = await self._member.queries.ask(region, QUERY, query, ANSWER_S)
                 holdings = _Reply.model_validate(reply).holdings
-            if holdings is None:
-                await self._ask_older(region, names)
-                return
         except (LogError, ValidationError):
             return  # the rows name the region as silent
         for name in holdings.keys() & names:
             self._holdings[name][region] = holdings[name]
-
-    async def _ask_older(self, region: str, names: Sequence[str]) -> None:
-        for batch in _batches(names, WORKERS):
-            questions = (self._member.ask(name, region, LogMembership()) for name in batch)
-            for name, answer in zip(batch, await asyncio.gather(*questions), strict=True):
-                if isinstance(answer, Holding):
-                    self._holdings[name][region] = answer
 
     def _with_failover(self) -> list[str]:
         catalog = self._catalog

@@ -5,7 +5,6 @@ from typing import Any, Final, Protocol
 from streams.links.query_kind import QueryKind, Reveals
 from streams.links.tunnel import Tunnel
 
-# One kind serves all releases: an older node ignores the keys that it does not know.
 QUERY: Final = QueryKind("service-log", Reveals.HANDLERS_CHOICE)
 WATCH: Final = "service-log-watch"
 TRANSFER: Final = "service-log-transfer"

@@ -127,12 +127,9 @@ class Replica:
             if self.progress is known:
                 self._note(None, str(error))
             return
+        progress = Progress()
         if "progress" in reply:
             progress = Progress.decode(bytes.fromhex(reply["progress"]))
-        elif reply["checksum"] is not None:
-            progress = Progress(index, reply["checksum"].to_bytes(8))
-        else:
-            progress = Progress(reply["last_index"])
         if self.progress is known:  # else a push has overtaken the reply
             self._note(progress, reply["reason"])
         if reply["has_rule"] and not is_subscribed:

@@ -18,7 +18,7 @@ from streams.settings_topic import SettingsView
 from streams.topics import SERVICE_LOGS
 
 # The value is false, or the id of the topic for which the target has added its mirror rule.
-# Releases up to 0.5.0 store true in place of the id.
+# It may also be true, which names no topic.
 TARGETS: Final = SettingPrefix.SERVICE_LOG
 EPOCHS: Final = SettingPrefix.SERVICE_LOG_EPOCH
 MEMBERS: Final = SettingPrefix.SERVICE_LOG_MEMBER

@@ -186,7 +186,7 @@ class StoredLog:
             raise refusals[min(refused_offsets)]
         return offsets
 
-    async def save_stranded(self) -> bool:
+    async def _save_stranded(self) -> bool:
         """Save the stranded entries that any trim would delete, or set `trim_error`."""
         if self._save_tails is None or not self.reader.earlier:
             return True
@@ -260,7 +260,7 @@ class StoredLog:
                 history.forget(cut)
 
     async def _delete_before(self, offset: int, topic_id: str) -> bool:
-        if not await self.save_stranded():
+        if not await self._save_stranded():
             return False
         try:
             await trim(self._view, self.topic, offset, topic_id=topic_id)

@@ -57,25 +57,28 @@ class Target:
 
     async def answer(self, origin: str, query: Json) -> Json:
         """Answer a survey, or else say what a copy holds and why it is behind."""
-        name = query["log"]
-        topic = topic_of(name)
         if "logs" in query:
             holdings = await self._member.known_holdings(query["logs"][:LOGS_MAX], origin)
             return {
                 "holdings": {log: held.model_dump(mode="json") for log, held in holdings.items()}
             }
+        name = query["log"]
+        topic = topic_of(name)
         if "membership" in query:
             told = LogMembership.model_validate(query["membership"])
             holding = await self._member.holding(name, told, origin)
             return {"holding": holding.model_dump(mode="json")}
         refusal = await self._ensure_rule(origin, topic, may_add=query["subscribe"])
+        # Without `progress`, 0.8.0 reads `last_index` and `checksum`.
         reply: Json = {"has_rule": not refusal, "last_index": 0, "checksum": None}
         is_arriving = not refusal and origin not in self._catalog.named(name)
         await self._catalog.list_topics(ARRIVING_S if is_arriving else FRESH_S)
+        ends_as_asked = False
         if stored := self._catalog.named(name).get(origin):
             await stored.refresh()
             index = stored.history.index
-            held = {"last_index": index.last_index, "checksum": index.checksum(query["index"])}
+            is_known = index.checksum(query["index"]) is not None
+            ends_as_asked = is_known and index.last_index == query["index"]
             progress = await self._member.confirmation(stored)
             if progress is None:
                 if await self._member.has_namesake(name):
@@ -84,8 +87,8 @@ class Target:
                 if self._catalog.settings.membership(name).epoch.origin != origin:  # no failback
                     refusal = refusal or "its copy is of an epoch that has ended"
                 return reply | {"reason": refusal}
-            reply |= held | {"progress": progress.encode().hex()}
-        if refusal or (reply["checksum"] is not None and reply["last_index"] == query["index"]):
+            reply["progress"] = progress.encode().hex()
+        if refusal or ends_as_asked:
             return reply | {"reason": refusal}
         return reply | {"reason": self._mirror_trouble(origin, topic)}
 

@@ -22,7 +22,7 @@ LISTING_S: Final = 5.0
 SLOW_ROUNDS: Final = 10  # between checks of topic settings, and between retries of a trim
 UNSTAMPED_MAX: Final = 100  # records of stock producers between two places to trim at
 EAGER_RECORDS_MAX: Final = 10_000  # a longer log without failover is read once it is used
-UPGRADED: Final = ""  # in place of a log's name: those of earlier releases are explicit
+UPGRADED: Final = ""  # in place of a log's name: the logs from before this note are explicit
 
 
 class Upkeep:
@@ -150,7 +150,7 @@ class Upkeep:
             await appends.write(stored, history, Mark())
 
     async def _note_upgrade(self) -> None:
-        """Earlier releases kept no trace of `"regions": []`, so their logs stay where they are."""
+        """A log from before the note has no trace of `"regions": []`, so it stays where it is."""
         if not self._member.is_supported or UPGRADED in self._settings.explicit:
             return
         await self._catalog.list_topics()

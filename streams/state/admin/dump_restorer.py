@@ -55,7 +55,7 @@ class DumpRestorer:
         self._region = region
         self._partition_count = 0
         self._seen: dict[int, dict[str, int]] = {}  # other regions' offsets, by partition
-        self._unswitched: set[int] = set()  # partitions that only earlier releases have owned
+        self._unswitched: set[int] = set()  # partitions whose log has no switch to merge rules 2
         self._held: dict[str, set[FieldKey]] = {}  # typed fields, by entity
         self._expiring: set[str] = set()
         self.read_error: DwcpError | None = None

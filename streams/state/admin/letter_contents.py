@@ -37,7 +37,7 @@ class LetterContents:
     async def plain(self, letter: Record) -> Record | None:
         """Return a letter with its value in single-object encoding; None if a node converted it.
 
-        An older node refuses a record even if a newer one has converted it.
+        A log that several releases have owned may have both a letter and a conversion of a record.
 
         Raises:
             EventError, InvalidChangeError: Its value cannot be read.

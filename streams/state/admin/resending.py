@@ -129,7 +129,7 @@ def _aborted_source(letter: Record) -> bytes | None:
 
 
 def _rerouted_source(letter: Record, index: int) -> bytes | None:
-    """An older node may refuse a whole record whose changes a newer one has rerouted."""
+    """A stored letter may be of a whole record, although its changes were rerouted."""
     if letter.get("change_index") != -1 or letter.get("topic") != STATE:
         return None
     place = Place(STATE, letter["partition"], letter["offset"], index)

@@ -63,7 +63,7 @@ class Expiry:
         return bool(self.amended) or any(deadlines.next_ms < math.inf for deadlines in awaited)
 
     def note_mark(self, region: str, time_ms: int, kind: MarkKind | None) -> None:
-        """Take a region's time mark; one without a kind is from an owner of an older release."""
+        """Take a region's time mark; one without a kind does not tell whether writes were taken."""
         if kind is MarkKind.TIME_ONLY:
             return
         availability = self.availability.setdefault(region, Availability(time_ms))

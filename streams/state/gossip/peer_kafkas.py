@@ -12,23 +12,18 @@ All of it is checked before a session replaces another, or any of its messages i
 """
 
 import contextlib
-import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from functools import partial
 from typing import Final, Generic, TypeVar
 
 from connectors.retries import Retries
-from schemas.errors import LinkClosedError, PeerRefusedError
-from schemas.ids import NAME_SUFFIX
+from schemas.errors import PeerRefusedError
 from streams.links.channel import Channel, InboundPort, OutboundPort
-from streams.links.io.outbound_settings import PeerLinks
 from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
 from streams.state.gossip.exchange import Exchange
 
 PREFIX: Final = SettingPrefix.PEER_KAFKA
-_PUT_OFF_S: Final = 30.0  # in which a node with state gets a partition, and so names its Kafka
-_STRANGERS_MAX: Final = 256
 
 _Port = InboundPort | OutboundPort
 _AnyPort = TypeVar("_AnyPort", bound=_Port)
@@ -37,29 +32,18 @@ _AnyPort = TypeVar("_AnyPort", bound=_Port)
 class PeerKafkas:
     """What one node knows of its peers' Kafka clusters."""
 
-    def __init__(
-        self, exchange: Exchange, view: SettingsView, links: Mapping[str, PeerLinks]
-    ) -> None:
+    def __init__(self, exchange: Exchange, view: SettingsView) -> None:
         # Both hold the admitted sessions that have named an id.
         self._callers: list[InboundPort] = []
         self._dialled: list[OutboundPort] = []
-        self._strangers_s: dict[tuple[str, str], float] = {}  # first call, by region and node
         self._exchange = exchange
         self._view = view
-        self._links = links
         self._listed_ids = view.table(PREFIX)
 
     def admit_caller(self, port: InboundPort, log_id: str) -> None:
-        """Admit a node that has dialled us.
-
-        Raises:
-            PeerRefusedError: It uses another Kafka than its region.
-            LinkClosedError: It cannot say yet which Kafka it uses.
-        """
-        if not port.session.peer_kafka_id:
-            self._check_unidentified(port)
+        """Admit a node that has dialled us; raises `PeerRefusedError`."""
+        if not port.session.peer_kafka_id:  # its Kafka has no topic ids
             return
-        self._strangers_s.pop((port.peer, port.peer_node), None)
         self._exchange.histories.check_origin(port.peer, log_id)
         if port.session.peer_kafka_id != self._offsets_id(port.peer):
             self._check_open_sessions(port, self._ports)
@@ -117,27 +101,6 @@ class PeerKafkas:
                 "reached at its address. If the node runs with a copy of that region's file, stop "
                 f"it. If {peer} was rebuilt, make its address in `peers` reachable from {region}",
             )
-
-    def _check_unidentified(self, port: _Port) -> None:
-        """Up to 0.6.0, a node names no id until it has held a partition, which may be never.
-
-        It is only put off: in time a dead session falls silent, and a new member is named.
-        """
-        name = port.peer_node
-        sessions = self._links[port.peer].sessions if port.peer in self._links else []
-        members = {node.name for session in sessions for node in session.nodes}
-        is_stranger = bool(members) and members.isdisjoint({name, name.partition(NAME_SUFFIX)[0]})
-        is_taken = any((other.peer, other.peer_node) == (port.peer, name) for other in self._ports)
-        if is_taken or (is_stranger and not self._has_waited(port)):
-            raise LinkClosedError(f"node {name} of {port.peer} has not named its Kafka yet")
-
-    def _has_waited(self, port: _Port) -> bool:
-        """A node with a consumer group of its own is never named among its region's members."""
-        now_s = time.monotonic()
-        first_s = self._strangers_s.setdefault((port.peer, port.peer_node), now_s)
-        if len(self._strangers_s) > _STRANGERS_MAX:
-            del self._strangers_s[next(iter(self._strangers_s))]
-        return now_s - first_s >= _PUT_OFF_S
 
     def _known_id(self, peer: str) -> str:
         return self._listed_ids.get(peer) or self._offsets_id(peer)

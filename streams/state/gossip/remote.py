@@ -31,7 +31,7 @@ class RemoteState:
         """Return how far a region has applied each origin; raises `DwcpError` without an answer.
 
         A region answers at once. If that falls short of `wanted`, it answers again when it gets
-        there, or gives up after a while. Releases up to 0.6.0 close the tunnel instead.
+        there, or gives up after a while.
         """
         with contextlib.closing(self._tunnels.open(region, OFFSETS, partition)) as tunnel:
             tunnel.send(json.dumps(wanted or {}).encode())

@@ -86,7 +86,7 @@ def _route_of(exchange: Exchange, key: OriginPartition, now_s: float) -> OriginR
 
 
 def writes_marks(exchange: Exchange, origin: str) -> bool:
-    """Tell whether an origin writes time marks, as every release with a directory entry does."""
+    """Tell whether an origin is known to have nodes, which write time marks."""
     return origin in exchange.membership.directory.entries
 
 

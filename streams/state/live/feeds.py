@@ -33,8 +33,8 @@ from streams.state.queries.watch_index import is_guessing
 log = structlog.get_logger(__name__)
 
 FEEDS_MAX: Final = 8
-# Up to 0.4.0's limit there is no census, because a released client may have filled its table from
-# a list, with states that never reached the topic.
+# Up to this many there is no census, because a program may have filled its table from a list,
+# with states that never reached the topic.
 UNCOUNTED_WATCHES_MAX: Final = 32
 TURN_S: Final = 2.0  # before a feed of slow clients yields its place, and discards what it fetched
 SILENCE_S: Final = KEEP_ALIVE_S + 5  # a feed that keeps up reports sooner

@@ -21,7 +21,7 @@ from streams.state.records.previews import reviewed_end_of
 CONVERTED_HEADER: Final = "dwcp-converted-offset"
 """Names the original. Originals are settled in order, so it also vouches for all before it.
 
-It does not vouch for an original that release 0.6.0 takes for garbage: see `is_left_by_older`.
+It does not vouch for an original that an owner may have passed over: see `may_be_passed_over`.
 """
 _OUTDATED_HEADERS: Final = frozenset({CONVERTED_HEADER, *VALUE_ID_HEADERS})
 _OFFSET_DIGITS_MAX: Final = 19
@@ -33,13 +33,13 @@ def without_originals(part: RecordRange) -> RecordRange:
 
 
 def kind_at_origin(mark: LogRecord) -> MarkKind | None:
-    """Return the kind of a mark in `dwcp.state`; None if an owner of release 0.5.0 wrote it."""
+    """Return the kind of a mark in `dwcp.state`; None for an owner's mark that names none."""
     kind = mark_kind_in(mark.headers)
     return MarkKind.TIME_ONLY if kind is None and reviewed_end_of(mark) is None else kind
 
 
 def _as_shipped(record: LogRecord) -> LogRecord:
-    """Give every mark its kind, so that one without shows peers an owner of an older release."""
+    """Give every mark its kind, because peers take one without for an owner's."""
     if form_of(record.value, record.headers):
         return record._replace(key=None, value=MARK, headers=(MarkKind.TIME_ONLY.header,))
     if record.headers and reviewed_end_of(record) is not None:
@@ -57,8 +57,8 @@ def original_offset(record: LogRecord) -> int | None:
     return int(text) if is_offset and not form_of(record.value, record.headers) else None
 
 
-def is_left_by_older(record: LogRecord) -> bool:
-    """Tell whether release 0.6.0 converts the originals behind this one, and refuses it later."""
+def may_be_passed_over(record: LogRecord) -> bool:
+    """Tell whether a log of 0.6.0 may have conversions of later originals, but none of this one."""
     return form_of(record.value, record.headers) is Form.FRAMED and not is_framed(
         record.value or b""
     )

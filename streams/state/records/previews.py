@@ -15,8 +15,8 @@ header                  meaning, as text
 ``dwcp-preview``        On a preview: the offsets of the change and the amendment, as ``7/12``.
 ======================  =========================================================================
 
-A preview is a copy of its amendment with the origin's offset -1. Earlier releases take that for a
-duplicate, so they neither apply nor forward it.
+A preview is a copy of its amendment with the origin's offset -1. Code that knows no previews
+takes that for a duplicate.
 """
 
 import contextlib

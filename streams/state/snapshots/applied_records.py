@@ -17,7 +17,7 @@ from connectors.records import records_until
 from schemas.errors import LogError
 
 RECORDS_MAX: Final = 50_000  # remembered between two checks
-HEADER: Final = "dwcp.applied"  # of a snapshot's manifest; older releases ignore headers
+HEADER: Final = "dwcp.applied"  # of a snapshot's manifest
 
 
 class Observation(NamedTuple):
@@ -143,7 +143,7 @@ def to_headers(applied: Mapping[str, AppliedRecords]) -> Headers:
 
 
 def from_headers(headers: Headers) -> dict[str, AppliedRecords]:
-    """Undo `to_headers`; a manifest of an older release has nothing."""
+    """Undo `to_headers`; a manifest without the header has nothing."""
     last = json.loads(dict(headers).get(HEADER, b"{}"))
     return {
         topic: AppliedRecords(epoch, [(at, crc)]) for topic, (epoch, at, crc, *_) in last.items()

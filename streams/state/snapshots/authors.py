@@ -1,7 +1,7 @@
 """Tells a region's own snapshot from one that another region's node wrote into its Kafka. Pure.
 
 The offsets in a snapshot mean its author's log, and equal topic ids do not show who that was. So
-the manifest and each bucket name their region in a header. Those of earlier releases name none.
+the manifest and each bucket name their region in a header. The header may be missing.
 """
 
 from typing import Final

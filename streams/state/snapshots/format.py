@@ -52,7 +52,7 @@ LOGS_KEY: Final = b"logs"
 TROUBLE_KEY: Final = b"trouble"
 REVIEW_KEY: Final = b"review"
 _ORIGIN_PREFIX: Final = b"origin/"
-# No region has this name. Release 0.1.0 would fail on a key with another prefix.
+# It stands among the origins' keys, and no region has this name.
 MERGED_KEY: Final = _ORIGIN_PREFIX + b"#merged"
 _BUCKET_KEY: Final = re.compile(rb"bucket/(\d+)/(\d+)")
 

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from connectors.log import Headers, LogRecord
 
-HEADER: Final = "dwcp.last-records"  # of a snapshot's manifest; older releases ignore headers
+HEADER: Final = "dwcp.last-records"  # of a snapshot's manifest
 
 
 class LastRecord(NamedTuple):

@@ -7,7 +7,7 @@ from typing import Final
 from connectors.log import Headers, LogRecord
 from streams.state.crdt.outages import Availability, Outage
 
-HEADER: Final = "dwcp.outages"  # older releases ignore headers
+HEADER: Final = "dwcp.outages"  # of a snapshot's manifest
 TIME_HEADER: Final = "dwcp.hidden-until-ms"
 
 
@@ -24,7 +24,7 @@ def hidden_until_ms(manifest: LogRecord) -> int:
 
 
 def read_outages(manifest: LogRecord, own_region: str) -> dict[str, Availability]:
-    """Undo `outage_headers`. An older release's manifest shows only when its owner still ran."""
+    """Undo `outage_headers`. A manifest without them shows only when its owner still ran."""
     text = dict(manifest.headers).get(HEADER)
     if text is None:
         return {own_region: Availability(manifest.record_time_ms)}

@@ -18,14 +18,13 @@ from typing import Any, Final
 from connectors.log import Headers, LogRecord, NewRecord
 from schemas.errors import ConflictError, EntityDeletedError, TooManyIdempotencyKeysError
 from streams.state.snapshots.change_ids import ChangeIds, RequestId
-from streams.state.snapshots.old_batches import OldBatches
 
 WINDOW_S: Final = 600
 RECEIPTS_MAX: Final = 250_000
 CHANGES_MAX: Final = 10_000_000  # in batches, at 12 bytes each
 HEADER: Final = "dwcp-request"
 CHANGES_HEADER: Final = "dwcp-changes"
-# No region has such a name. Release 0.1.0 would fail on a key with another prefix.
+# It stands among the origins' keys, and no region has such a name.
 PAGE_PREFIX: Final = b"origin/#receipts/"
 _PAGE_BYTES: Final = 32_000
 _ROW_BYTES: Final = 64  # beside the ids of its changes
@@ -44,8 +43,7 @@ class Receipt:
     Attributes:
         refused: For each change that its review refused, the index and whether the entity was
             deleted. The message is not kept, because it may quote a document.
-        changes: None for a change that was stored alone, and in a receipt of release 0.4.0.
-        may_be_old: It is not known to be from a later release than 0.4.0.
+        changes: None for a change that was stored alone, and for a batch that 0.4.0 stored.
     """
 
     content: bytes
@@ -53,7 +51,6 @@ class Receipt:
     time_ms: int
     refused: tuple[tuple[int, bool], ...] = ()
     changes: ChangeIds | None = None
-    may_be_old: bool = False
 
     def refusal(self, change_index: int) -> ConflictError | None:
         """Return the error of a change that was refused."""
@@ -68,7 +65,6 @@ class Receipts:
     """Those of the last `WINDOW_S`, by the name in their `RequestId`."""
 
     def __init__(self) -> None:
-        self.old_batches = OldBatches()
         self._receipts: OrderedDict[bytes, Receipt] = OrderedDict()  # the oldest first
         self._unstored: dict[bytes, Receipt] = {}
         self._pages_ms: OrderedDict[bytes, int] = OrderedDict()  # of each one's newest receipt
@@ -98,14 +94,9 @@ class Receipts:
 
     def is_unused(self, key_hash: bytes, requests: Iterable[RequestId]) -> bool:
         """Tell cheaply that neither a batch with a key nor one of some records can be stored."""
-        if key_hash in self._batches or not self.old_batches.is_empty:
+        if key_hash in self._batches:
             return False
         return self._receipts.keys().isdisjoint([request.name for request in requests])
-
-    def unread_offsets(self) -> set[int]:
-        """Return the offsets of the records that `old_batches` still needs."""
-        start = self.old_batches.next_offset
-        return {r.offset for r in self._receipts.values() if r.may_be_old and r.offset >= start}
 
     def get(self, request: RequestId) -> Receipt | None:
         """Return the receipt with a request's name; its content may differ."""
@@ -113,11 +104,7 @@ class Receipts:
 
     def expect(self, record: NewRecord) -> None:
         """Note that this owner has appended a record, which it may not have applied yet."""
-        if (request := _request_in(record)) is None:
-            return
-        if receipt := self.get(request):
-            receipt.may_be_old = False
-        else:
+        if (request := _request_in(record)) and self.get(request) is None:
             changes = _changes_in(record)
             self._unapplied[request.name] = changes.key_hash if changes else b""
 
@@ -131,10 +118,9 @@ class Receipts:
         if request := _request_in(record):
             time_ms = record.record_time_ms
             self.expire(time_ms)
-            is_ours = self._unapplied.pop(request.name, None) is not None
+            self._unapplied.pop(request.name, None)
             if (known := self.get(request)) is None or known.offset < record.offset:
                 receipt = Receipt(request.content, record.offset, time_ms, (), _changes_in(record))
-                receipt.may_be_old = not is_ours and receipt.changes is None
                 self._add(request.name, receipt)
                 self._unstored[request.name] = receipt
 
@@ -147,7 +133,6 @@ class Receipts:
     def expire(self, now_ms: int) -> None:
         """Forget those that are older than the window."""
         self._expired_ms = now_ms - WINDOW_S * 1_000
-        self.old_batches.expire(self._expired_ms)
         while self._receipts and next(iter(self._receipts.values())).time_ms < self._expired_ms:
             self._remove(next(iter(self._receipts)))
 
@@ -173,8 +158,7 @@ class Receipts:
         for row in sorted(row for rows in rows_by_key.values() for row in rows):
             offset, time_ms, name, content, refused, *more = row
             receipt = Receipt(bytes.fromhex(content), offset, time_ms, tuple(map(tuple, refused)))
-            receipt.may_be_old = not more
-            if more:
+            if more:  # a row may lack this column
                 receipt.changes = ChangeIds.decode(base64.b64decode(more[0]))
             self._add(bytes.fromhex(name), receipt)
 
@@ -230,9 +214,6 @@ def _paginate(receipts: dict[bytes, Receipt]) -> list[dict[bytes, Receipt]]:
 
 
 def _row(name: bytes, receipt: Receipt) -> list[object]:
-    row = [receipt.offset, receipt.time_ms, name.hex(), receipt.content.hex(), receipt.refused]
-    if receipt.changes:  # release 0.4.0 passes over further columns
-        row.append(base64.b64encode(receipt.changes.encode()).decode())
-    elif not receipt.may_be_old:
-        row.append("")
-    return row
+    changes = base64.b64encode(receipt.changes.encode()).decode() if receipt.changes else ""
+    content = receipt.content.hex()
+    return [receipt.offset, receipt.time_ms, name.hex(), content, receipt.refused, changes]

@@ -51,7 +51,7 @@ class TableStatus(TypedDict):
     dead_letters: int
     publishing: PublishingStatus | None
     troubles: list[str]
-    # Earlier releases report none of these.
+    # These are absent until the table runs on the node.
     warnings: NotRequired[list[str]]
     open_letters: NotRequired[int]
     letter_cause: NotRequired[str]

@@ -60,13 +60,8 @@ def _require_effect(name: str, entity: Entity, change: Change) -> None:
 
 
 def _matches(entity: Entity, if_match: str) -> bool:
-    forms = (etag_of, content_etag_of, _earlier_etag_of)
+    forms = (etag_of, content_etag_of)
     return if_match == _ANY or any(form(entity) in if_match for form in forms)
-
-
-def _earlier_etag_of(entity: Entity) -> str:
-    """Return the ETag of release 0.4.0, which also covers a lifetime that has been ended."""
-    return _etag(entity, str(entity.fingerprint))
 
 
 def _etag(entity: Entity, fingerprint: str) -> str:

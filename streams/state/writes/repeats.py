@@ -4,8 +4,7 @@ A key stands for one set of changes of each entity: those of the first request t
 One transaction appends them all. A later request may repeat any of them, in any order, beside
 changes of other entities.
 
-Release 0.4.0 names only whole records, after the first entity of their partition in the request.
-Records are still divided and named in that way, so each release finds the other's receipts.
+A record is named after its ordinal, and the first entity of its partition in the request.
 """
 
 import json
@@ -58,7 +57,7 @@ class KeyedChanges:
         """
         if receipts.is_unused(self._key_hash, self._ids.values()):
             return {}
-        originals = None if self._meets_old_batch(receipts) else self._match_changes(receipts)
+        originals = self._match_changes(receipts)
         return self._match_records(receipts) if originals is None else originals
 
     def records(self, originals: Mapping[int, Original]) -> list[RecordPlan]:
@@ -71,15 +70,6 @@ class KeyedChanges:
             ids = ChangeIds.of(self._key_hash, [self._ids[index].change_id for index in group])
             plans.append(RecordPlan(group, headers_of(record_id, ids)))
         return plans
-
-    def _meets_old_batch(self, receipts: Receipts) -> bool:
-        """Tell whether release 0.4.0 has stored one of the entities in a batch with this key."""
-        entity_ids = dict.fromkeys(change.entity_id for change in self._changes.values())
-        for first_entity, ordinal, offset in receipts.old_batches.names(entity_ids):
-            receipt = receipts.get(RequestId.of(self._key, [first_entity, ordinal], []))
-            if receipt is not None and receipt.offset == offset:
-                return True
-        return False
 
     def _match_changes(self, receipts: Receipts) -> dict[int, Original] | None:
         """Pair each change with an equal stored one; None if an entity has only others."""
@@ -105,7 +95,7 @@ class KeyedChanges:
         return originals
 
     def _match_records(self, receipts: Receipts) -> dict[int, Original]:
-        """A receipt of release 0.4.0 shows only whether a batch is repeated exactly."""
+        """A batch's receipt that lists no changes shows only whether it is repeated exactly."""
         originals = {}
         for record_id, group in self._divide(list(self._changes)):
             receipt = receipts.get(record_id)

@@ -16,7 +16,7 @@ MISSED_SECONDS: Final = 2  # a session that starts over is no link that is down
 SETTLING_SECONDS: Final = 10  # for a first session, and for the next one after a rebalance
 _RATE_SECONDS: Final = 5
 _SPARKLINE_POINTS: Final = 90
-# Every release closes a session with this text at a rebalance, and sends no code for it.
+# A node closes a session with this text at a rebalance, and sends no code for it.
 _REBALANCE: Final = "partitions moved"
 
 Json = dict[str, Any]

@@ -34,7 +34,7 @@ def join_nodes(views: Sequence[Json]) -> Json:
     return own | {
         "nodes": [view["node"] for view in views],
         "entities": sum(view["entities"] for view in views),
-        "has_state": _has_state(views),
+        "has_state": any(view["has_state"] for view in views),
         "deadletters": sum(view["deadletters"] for view in views),
         "contradictions": sum(view["contradictions"] for view in views),
         "equal_ms": None if None in equal else min(equal),
@@ -81,7 +81,7 @@ def join_regions(views: Sequence[Json]) -> Json:
         "links": sorted(links.values(), key=_badness),
         "routes": routes,
         "mirrors": summary(views),
-        "has_state": _has_state(views),
+        "has_state": any(view["has_state"] for view in views),
         "deadletters": sum(view["deadletters"] for view in views),
         "contradictions": sum(view["contradictions"] for view in views),
         "equal_ms": own["equal_ms"],
@@ -90,14 +90,9 @@ def join_regions(views: Sequence[Json]) -> Json:
     }
 
 
-def _has_state(views: Sequence[Json]) -> bool:
-    """Tell whether any node holds state partitions; those of earlier releases do not say."""
-    return any(view.get("has_state", True) for view in views)
-
-
 def _routes(views: Sequence[Json]) -> list[Json]:
     """Return each distinct route once, as the node with the oldest state reports it."""
-    rows = [row for view in views for row in view.get("routes", ())]
+    rows = [row for view in views for row in view["routes"]]
     rows.sort(key=lambda row: row["staleness_s"] or 0)
     distinct = {(row["to"], row["origin"], *row["path"]): row for row in rows}
     return [distinct[key] for key in sorted(distinct)]

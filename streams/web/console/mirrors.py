@@ -28,7 +28,7 @@ def join_node_rows(views: Iterable[Json]) -> list[Json]:
     """Merge the rows of a region's nodes: the worst state, and lag only if all of them know it."""
     by_topic: dict[tuple[str, ...], list[Json]] = {}
     for view in views:
-        for row in view.get("mirrors", ()):
+        for row in view["mirrors"]:
             by_topic.setdefault(_key(row), []).append(row)
     return [min(rows, key=_badness) | _total_lag(rows) for rows in by_topic.values()]
 
@@ -37,7 +37,7 @@ def summary(views: Sequence[Json]) -> Json:
     """Summarise the regions' rows. The target's row counts where both ends report a topic."""
     by_topic: dict[tuple[str, ...], Json] = {}
     for view in views:
-        for row in view.get("mirrors", ()):
+        for row in view["mirrors"]:
             if row["to"] == view["region"] or _key(row) not in by_topic:
                 by_topic[_key(row)] = row
     incomplete = {view["region"] for view in views if view.get("silent_nodes")}

@@ -52,11 +52,7 @@ def joint_verdict(
     """Return `health` and `problems` of the views of several nodes or regions."""
     problems = [*silent]
     for view in views:
-        if "problems" in view:
-            problems += view["problems"]
-        else:
-            cause = f"{view['node']} runs an older release, which tells the console no problems"
-            problems += unheard(view["region"], cause)
+        problems += view["problems"]
     health = health_of(row["severity"] for row in problems)
     # Consequences must not crowd out a cause.
     problems.sort(key=lambda row: ("follows_from" in row, urgency(row["severity"])))
@@ -69,7 +65,7 @@ def region_outages(views: Sequence[Mapping[str, Any]]) -> list[Outage]:
     by_region = defaultdict[str, list[Outage]](list)
     reached = set[str]()
     for view in views:
-        outages = {outage["region"]: outage for outage in view.get("outages", ())}
+        outages = {outage["region"]: outage for outage in view["outages"]}
         for name, outage in outages.items():
             by_region[name].append(outage)
         working = (link for link in view["links"] if link["state"] in ("up", "catching up"))
@@ -88,7 +84,7 @@ def briefed_outages(
     own, *others = views
     heard = {view["region"] for view in views}
     outages: list[Outage] = [*own["outages"]]
-    for outage in (outage for view in others for outage in view.get("outages", ())):
+    for outage in (outage for view in others for outage in view["outages"]):
         is_new = all(outage["region"] != known["region"] for known in outages)
         if outage["region"] not in heard and (is_new or briefing(outage, now_ms).command):
             outages.append(outage)

@@ -34,7 +34,7 @@ def briefed_takeovers(
 
 def _by_regions(views: Sequence[Mapping[str, Any]]) -> list[list[TakenHome]]:
     reports = defaultdict[tuple[str, str], list[TakenHome]](list)
-    for taken in (taken for view in views for taken in view.get("takeovers", ())):
+    for taken in (taken for view in views for taken in view["takeovers"]):
         reports[taken["home"], taken["standby"]].append(taken)
     return [reports[regions] for regions in sorted(reports)]
 

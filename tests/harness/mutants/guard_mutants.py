@@ -487,13 +487,5 @@ GUARDS: Final = {
         "simulation/network/test_dispatcher.py",
         "test_a_body_is_refused_by_its_length_before_it_is_sent",
     ),
-    Mutant(
-        "web: an older node is sent a flag that it reads as false",
-        "streams.web.server.call:_canonical",
-        "flag.lower() in YES + NO",
-        "False",
-    ): GuardTest(
-        "simulation/network/test_dispatcher.py", "test_flags_are_forwarded_as_older_nodes_read_them"
-    ),
     **{mutant: GuardTest(*test) for mutant, test in UNGATED.items()},
 }

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from streams import topics
-from streams.state.snapshots import old_batches, receipts
+from streams.state.snapshots import receipts
 from streams.state.snapshots.change_ids import RequestId
 from tests.harness.simulated.web_region import WebRegion
 from tests.harness.web_node import put
@@ -81,11 +81,10 @@ async def test_equal_changes_count_as_often_as_the_first_request_has_them(region
 
 @pytest.mark.parametrize("padding", [{}, {"patch": {"/text": LARGE["text"]}}])
 async def test_a_receipt_without_its_changes_stops_a_reordered_repeat(region, monkeypatch, padding):
-    """Release 0.4.0 stores such receipts, also for the records of a newer owner before it."""
+    """Release 0.4.0 stored such receipts."""
     a, b, c = neighbours(region)
     changes = [add(a) | padding, add(b) | padding]
     monkeypatch.setattr(receipts, "_changes_in", lambda _: None)
-    monkeypatch.setattr(receipts.Receipts, "expect", lambda *_: None)  # it takes none for its own
     _, first = await post(region, changes)
     await region.move(0)
     await region.move(0, with_snapshot=True)
@@ -94,7 +93,6 @@ async def test_a_receipt_without_its_changes_stops_a_reordered_repeat(region, mo
     assert (await post(region, changes))[1]["stored"] == first["stored"]
     assert (await post(region, changes[::-1]))[0] == 422
     assert (await post(region, [add(c), *changes]))[0] == 422
-    assert (await post(region, changes[1:]))[0] == 422
     assert (await post(region, [add(c)]))[0] == 200
     assert (await post(region, [add(b)], key="another"))[0] == 200
     assert await counts(region) == {a: 1, b: 2, c: 1}
@@ -127,18 +125,8 @@ async def test_old_batches_that_share_a_transaction_are_told_apart(region):
     await store_as_old(region, {"first": [add(a)], "k": [add(b), add(c)]})
 
     assert (await post(region, [add(b), add(c)]))[0] == 200
-    assert (await post(region, [add(c)]))[0] == 422
     assert (await post(region, [add(c)], key="first"))[0] == 200
     assert await counts(region) == {a: 1, b: 1, c: 2}
-
-
-async def test_a_key_is_compared_only_with_the_newest_old_batches(region, monkeypatch):
-    """Each costs a hash, and an entity can be in 250,000."""
-    monkeypatch.setattr(old_batches, "NAMES_MAX", 2)
-    *firsts, hot = [name for name in NAMES if region.partition_of(name) == 0][:4]
-    await store_as_old(region, {name: [add(name), add(hot)] for name in firsts})
-
-    assert [(await post(region, [add(hot)], key=name))[0] for name in firsts] == [200, 422, 422]
 
 
 def test_receipts_hash_the_text_that_released_nodes_hash():

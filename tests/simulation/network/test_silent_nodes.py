@@ -155,7 +155,7 @@ async def test_confirmations_that_waited_for_a_slow_reader_do_not_count(dwcp):
         assert not (await anext(tables)).is_current
 
 
-async def test_released_readers_get_no_more_lines(region, dwcp):
+async def test_a_plain_reader_gets_no_confirmations(region, dwcp):
     progress = []
     async with region.node.client.get("/watch?from=now") as raw:
         with pytest.raises(TimeoutError):

@@ -120,6 +120,7 @@ def test_what_a_region_lacks_and_what_fails_is_said() -> None:
 def view_of(region: str, *links: Json) -> Json:
     own = {"node": f"{region}-1", "now_ms": 1, "entities": 3, "deadletters": 0, "equal_ms": 1}
     more = {"contradictions": 0, "lacking": [], "events": [], "retention_s": 60}
+    more |= {"has_state": True, "routes": [], "mirrors": []}
     return own | more | {"region": region, "links": list(links)}
 
 

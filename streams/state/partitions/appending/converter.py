@@ -38,7 +38,7 @@ from streams.state.partitions.appending.oversized import append_or_dead_letter
 from streams.state.partitions.context import PartitionContext
 from streams.state.records.conversion import (
     Rewriter,
-    is_left_by_older,
+    may_be_passed_over,
     original_offset,
     overtaken_offsets,
 )
@@ -79,7 +79,7 @@ class Converter:
         self._rewriter = Rewriter(self._region)
         self._lock = asyncio.Lock()  # a replay and the consumer may apply at the same time
         self._settled_end = 0  # every original before this offset is settled
-        self._left_out: set[int] = set()  # except these, which an older owner has passed over
+        self._left_out: set[int] = set()  # except these, which an earlier owner has passed over
         self._fenced_end: int | None = None  # previous owners wrote nothing from here on
         self._is_surveyed = False
         self._is_in_doubt = False  # a round has failed or was cancelled
@@ -152,7 +152,7 @@ class Converter:
                 self.converted_end = max(self.converted_end, record.offset + 1)
                 with contextlib.suppress(EventError):
                     self._rewriter.note_stored(record)
-            elif is_left_by_older(record):
+            elif may_be_passed_over(record):
                 unconverted.add(record.offset)
             elif record.key is None and (offset := skipped_by(record.value or b"")) is not None:
                 self._skipped.add(offset)

@@ -33,7 +33,7 @@ class DetourSet:
         return {self._number: self.own, **self.surplus}
 
     def follow_surplus(self, number: int, offsets: range, decode: Decode) -> None:
-        """Reroute an added partition's changes. `offsets` are those that older releases left."""
+        """Reroute an added partition's changes. `offsets` are those that may still wait."""
         detour = self.surplus[number] = Detour(self._core, number, decode)
         detour.load(offsets.stop)
         detour.follow(offsets.start)

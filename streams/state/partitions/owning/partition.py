@@ -267,8 +267,6 @@ class OwnedPartition:
                 await self._catch_up_with_acknowledged()
         if pause := self.pauses.get(STATE):
             raise NotYetError(f"partition {self.number} is paused: {pause.error}")
-        if not self.has_settled:
-            await self._snapshots.read_old_batches()  # completes the receipts of release 0.4.0
         self.has_settled = True
 
     async def settle_detours(self) -> None:

@@ -32,7 +32,7 @@ from streams.topics import DEADLETTER, STATE
 
 log = structlog.get_logger(__name__)
 
-PREFIX: Final = SettingPrefix.SURPLUS  # where older releases begin to write dead letters
+PREFIX: Final = SettingPrefix.SURPLUS  # how far each added partition is rerouted
 WRONG_PARTITION: Final = WrongPartitionError("").reason
 
 
@@ -67,7 +67,7 @@ class SurplusPartitions:
             self._manager.report_trouble(number, error)
 
     async def _read_letters(self) -> None:
-        """Find the dead letters from before the upgrade that nobody has replayed."""
+        """Find the dead letters of misplaced changes that nobody has replayed."""
         start = (await self._log.start_offsets(DEADLETTER))[0]
         ends = await self._log.end_offsets(DEADLETTER)
         first = self._letters_end if start <= self._letters_end <= ends[0] else start

@@ -57,7 +57,7 @@ def unframed(data: bytes, headers: Headers, schemas_of: SchemasOf, part: str) ->
             f"{ways[0].schema} stands for several schemas, which read the {part} differently: "
             "register the producer's schema under a new id, for example with another doc"
         )
-    # Earlier releases have noted a JSON Schema without its text.
+    # A stored note of a JSON Schema may lack its text.
     return max(readings, key=lambda one: isinstance(one, FramedJson) and bool(one.schema))
 
 

@@ -20,9 +20,8 @@ const BAR_PX = 90;
 /** Add up a number of all links. */
 export const sum = (links, name) => links.reduce((total, link) => total + (link[name] ?? 0), 0);
 
-/** What the payload took on the wire. An older node does not tell moves from payload. */
-export const sentForPayload = (...links) =>
-  links.reduce((total, link) => total + (link.payload_sent_bytes ?? link.sent_bytes ?? 0), 0);
+/** What the payload took on the wire. */
+export const sentForPayload = (...links) => sum(links, "payload_sent_bytes");
 
 /** Throughput of the last minutes, without axes. */
 function Picture({ link }) {

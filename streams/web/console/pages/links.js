@@ -115,7 +115,6 @@ function capacityFacts(forecast) {
   if (!forecast) return [["Capacity, next 30 s", "unknown"]];
   const capacity = ["Capacity, next 30 s", carries(forecast)];
   if (!isMeasured(forecast)) return [capacity, ["Measured", "not lately"]];
-  if (forecast.age_s == null) return [capacity]; // a node up to 0.4.0
   return [capacity, ["Measured", forecast.age_s < 2 ? "now" : `${span(forecast.age_s)} ago`]];
 }
 
@@ -227,7 +226,7 @@ function One({ overview, from, to, momentMs }) {
       sent ? sent[name].map((one) => (one == null ? null : one * factor)) : x.map(() => null);
     const delay = (name) =>
       aligned(x, received, name).map((one) => (one == null ? null : Math.max(0.01, one / 1000)));
-    const forPayload = of(sent?.payload_sent_bytes_s ? "payload_sent_bytes_s" : "sent_bytes_s");
+    const forPayload = of("payload_sent_bytes_s");
     return {
       speed: withForecast(x, of("sent_bytes_s"), forecast),
       delay: [
@@ -301,7 +300,7 @@ function One({ overview, from, to, momentMs }) {
           <${Facts} rows=${[
             ["Payload", bytes(link.raw_bytes)],
             ["Sent", bytes(link.sent_bytes)],
-            ["Sent for the payload", bytes(link.payload_sent_bytes ?? link.sent_bytes)],
+            ["Sent for the payload", bytes(link.payload_sent_bytes)],
             ["Saved", savedShare(link.raw_bytes, sentForPayload(link))],
             ["Encoding of state", link.encoding || "–"],
             ["Round-trip time", link.rtt_ms == null ? "–" : milliseconds(link.rtt_ms)],

@@ -8,7 +8,6 @@ import json
 import pytest
 from dwcp_client import Client
 
-from streams.service_logs.membership import LogMembership, Survey
 from streams.service_logs.reader import LogReader, chunk_of
 from tests.harness.simulated.service_logs.calls import LOG, Answer, entries
 
@@ -200,16 +199,3 @@ async def test_discarding_it_strands_later_entries_only_with_force(opted_in):
 
     assert (promoted["last_index"], promoted["stranded"]["last_index"]) == (10, 22)
     assert (await a.read(21, epoch=1)).entries == entries(21, 22)
-
-
-@pytest.mark.long
-async def test_a_takeover_prefers_a_node_that_keeps_what_it_covers(opted_in):
-    a, *_ = opted_in
-    (await slip(a, 20)).ok()
-    answers = (await a.nodes[0].logs.member.survey(LOG, (), LogMembership())).model_dump(
-        mode="json"
-    )
-    answers["holdings"]["a"]["copies"] = []
-    del answers["holdings"]["b"]["copies"][0]["has_empty_snapshot"]  # as 0.5.0 answers
-
-    assert Survey.model_validate(answers).best("a").region == "c"

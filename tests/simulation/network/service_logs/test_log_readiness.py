@@ -109,7 +109,7 @@ async def test_after_a_takeover_the_log_is_judged_from_its_new_origin(opted_in):
     assert verdicts((await readiness(c))["logs"]) == {"bc": "at risk"}
 
 
-async def test_many_logs_take_one_query_unless_the_target_is_older():
+async def test_many_logs_take_one_query():
     async with LogWorld("ab") as (a, b):
         body = ENTRY | {"failover": True, "wait": "all"}
         await asyncio.gather(*(a.node.post(f"/logs/log-{n}", body) for n in range(20)))
@@ -120,11 +120,8 @@ async def test_many_logs_take_one_query_unless_the_target_is_older():
             surveys.extend(query.keys() & {"logs", "membership"})
             return await answer(origin, query)
 
-        async def as_older(origin, query):
-            return await answer(origin, {key: query[key] for key in query.keys() - {"logs"}})
-
-        for handlers[QUERY] in (counting, as_older):
-            assert [log["verdict"] for log in (await readiness(a))["logs"]] == ["ready"] * 20
+        handlers[QUERY] = counting
+        assert [log["verdict"] for log in (await readiness(a))["logs"]] == ["ready"] * 20
         assert surveys == ["logs"]
 
 

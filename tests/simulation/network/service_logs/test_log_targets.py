@@ -14,6 +14,7 @@ from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogUnavailableError
 from streams.ownership.assignment import Assignment
 from streams.service_logs.epochs import Epoch
+from streams.service_logs.io.regions import WATCH
 from streams.service_logs.records import OptIn, Stamp, encode
 from tests.harness.simulated.service_logs.calls import LOG, TOPIC, entries
 from tests.harness.waiting import until
@@ -23,20 +24,6 @@ FOR_EVER = {"retention.ms": "-1", "retention.bytes": "-1"}
 
 def add_old_node(region):
     region.nodes[0].logs.assign(Assignment(frozenset()))
-
-
-def downgrade(region):
-    """Leave only the tunnels and queries of release 0.4.0."""
-    node = region.nodes[0]
-    for name in node.tunnels.services.keys() - {"query", "mirror"}:
-        del node.tunnels.services[name]
-    answer = node.logs.member.queries.handlers["service-log"]
-
-    async def answer_as_released(origin, query):
-        reply = await answer(origin, {key: query[key] for key in ("log", "index", "subscribe")})
-        return {key: reply[key] for key in ("has_rule", "last_index", "checksum", "reason")}
-
-    node.logs.member.queries.handlers["service-log"] = answer_as_released
 
 
 @pytest.mark.long_except("NoTransactionsError")
@@ -73,7 +60,6 @@ async def test_a_hundred_appends_wait_at_once(opted_in):
     [
         ("a", add_old_node, "FailoverUnsupported"),
         ("c", add_old_node, "FailoverUnsupported"),
-        ("c", downgrade, "FailoverUnsupported"),
         ("c", lambda region: region.kill(), "RegionUnreachable"),
     ],
 )
@@ -105,7 +91,7 @@ async def test_an_existing_log_opts_in(world):
 
 async def test_a_target_that_cannot_push_confirms_a_plain_log(world):
     a, b, _ = world
-    downgrade(b)
+    del b.nodes[0].tunnels.services[WATCH]
 
     for entry in entries(1, 3):
         assert (await a.append([entry], wait="all")).ok()["held_by"] == ["b", "c"]
