@@ -31,7 +31,7 @@ def released_mover(release):
     ):
         for name in [name for name in sys.modules if name.startswith("streams.move")]:
             del sys.modules[name]
-        return importlib.import_module("streams.move.io.mover").Mover
+        return importlib.import_module("streams.move.mover").Mover
 
 
 def blank(path, start=b""):

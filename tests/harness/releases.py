@@ -45,7 +45,7 @@ VERSIONS = {
     NINTH: "0.8.0",
 }
 RELEASES = tuple(VERSIONS)
-BEFORE_PREVIOUS, PREVIOUS = RELEASES[-2:]  # today's nodes promise to run beside the last one
+PREVIOUS = RELEASES[-1]  # today's nodes promise to run beside the last one
 BEFORE_RULES_2 = (FIRST, SECOND, THIRD, FOURTH)
 
 

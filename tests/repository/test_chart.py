@@ -14,7 +14,6 @@ from tests.harness.repository import ROOT
 
 FILE = "clusters = A, B\r\nA->B.topics = {{ x }}\\.é.*\nA.ssl.key.password = hunter2\n"
 MIRROR = {"mirrorMaker": {"file": FILE, "target": "B"}}
-IPV4 = "0.0.0.0"  # noqa: S104 - nothing listens
 EVERYTHING = MIRROR | {
     "replicas": 3,
     "config": {"web": {"port": 8443, "tls": {"cert": "web.pem", "key": "web.key"}}},
@@ -46,13 +45,13 @@ def file_of(manifests, name):
     return config_secret(manifests)[1][name]
 
 
-def started_config(values, folder, *, version="0.8.0", address="10.1.2.3", link_files=("ca.pem",)):
+def started_config(values, folder, *, address="10.1.2.3", link_files=("ca.pem",)):
     """Run the script of pod 1 up to the start of the node, and return the node's settings."""
     manifests = render(values)
     (container,) = pod_of(manifests)["spec"]["containers"]
     files = {
         "etc/dwcp/config/node.yaml": file_of(manifests, "node.yaml").replace("/etc/", "etc/"),
-        "dwcp": f"#!/bin/sh\necho dwcp, version {version}\n",
+        "dwcp": "#!/bin/sh\n",
         "python": "#!/bin/sh\necho >> waits\n",
         **{f"etc/dwcp/secrets/dwcp-link/{name}": "" for name in link_files},
     }
@@ -177,15 +176,6 @@ def test_pods_listen_on_both_families_unless_the_values_say_otherwise(tmp_path):
     assert addresses() == ("*", "*:7400", "127.0.0.1:6066")
     only_ipv6 = {"web": {"bind": "::"}, "link": {"listen": "[::]:7400"}}
     assert addresses(**only_ipv6) == ("::", "[::]:7400", "[::1]:6066")
-
-
-@pytest.mark.parametrize(
-    ("version", "host"), [("0.5.0", IPV4), ("0.6.0", IPV4), ("0.7.0", "*"), ("0.10.0", "*")]
-)
-def test_an_earlier_image_gets_an_address_that_it_knows(tmp_path, version, host):
-    config = started_config(REGION_VALUES, tmp_path, version=version)
-
-    assert (config["web"]["bind"], config["link"]["listen"]) == (host, f"{host}:7400")
 
 
 @pytest.mark.parametrize("link", [{}, {"ipFamilyPolicy": "PreferDualStack"}])

@@ -150,11 +150,11 @@ def own_tests(tmp_path):
 
 
 def test_the_plugin_leaves_a_project_its_import_errors(own_tests):
-    assert own_tests("optional or typo").splitlines()[-1].startswith("5 passed, 5 skipped")
+    assert own_tests("optional or typo").splitlines()[-1].startswith("4 passed, 4 skipped")
 
 
 def test_the_plugin_leaves_a_project_its_assertions(own_tests):
-    assert own_tests("assertion").splitlines()[-1].startswith("5 passed")
+    assert own_tests("assertion").splitlines()[-1].startswith("4 passed")
 
 
 def test_the_fixture_names_the_package(own_tests, tmp_path):

@@ -89,10 +89,6 @@ if [ ! -e $certs/ca.pem ] && [ -e $certs/ca.crt ]; then
   sed -i "s|$certs/ca.pem|$certs/ca.crt|" /data/node.yaml
 fi
 {{- end }}
-# Images before 0.7.0 do not know the host `*`.
-case $(dwcp --version) in *" 0."[1-6].*)
-  sed -Ei "s/^(  (bind|listen): ')[*]/\10.0.0.0/" /data/node.yaml
-esac
 exec dwcp "$@"
 {{- end }}
 
