@@ -519,6 +519,9 @@ async def test_two_nodes_promote_and_answer_for_each_others_partitions(regions):
     assert [regions.read(regions.east, ("t", n)) for n in range(2)] == ["a b c", "p q"]
 
 
+REST_OF_ANSWER = {"topics": ["t"], "taken": ["t"], "notes": [], "held_up": [], "settings": []}
+
+
 @pytest.mark.parametrize(
     ("command", "flags", "exit_code", "text"),
     [
@@ -534,7 +537,7 @@ def test_the_commands_exit_with_1_unless_forced(monkeypatch, command, flags, exi
         left = {"topic": "t", "partition": 0, "from_offset": 1200, "to_offset": 1205, "records": 5}
         outcome = dict.fromkeys(("promoted", "reversed"), fields["force"])
         notes = {"problems": ["why"], "warnings": [], "unreplicated": [left], "not_copied": []}
-        return fields | outcome | notes | {"topics": ["t"]}
+        return fields | outcome | notes | REST_OF_ANSWER
 
     monkeypatch.setattr(mirror_cutover, "post_json", post_json)
     words = ["t", "--from=a", "--to=b", "--url=http://127.0.0.1:1", *flags]
@@ -548,7 +551,7 @@ def test_promote_asks_again_until_the_lag_is_gone(monkeypatch):
     async def post_json(_url, _path, fields, _access):
         now = problems.pop(0)
         outcome = {"promoted": not now, "problems": now, "warnings": [], "not_copied": []}
-        return fields | outcome | {"topics": ["t"]}
+        return fields | outcome | REST_OF_ANSWER
 
     monkeypatch.setattr(mirror_cutover, "post_json", post_json)
     monkeypatch.setattr(mirror_cutover, "POLL_S", 0)
