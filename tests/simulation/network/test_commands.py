@@ -147,7 +147,9 @@ async def test_the_status_of_copies_names_a_dead_region_and_goes_on_counting_in_
         if region == "ap":
             raise NodeError("ap: no answer")
         rows = {"eu": row("down", 70), "us": row("down", 3)}
-        return {"topics": [rows[region]], "residency": {region: {}}}
+        empty = {"left_out": [], "groups_not_synced": [], "overrides": []}
+        empty |= {"batch_kernel": {}, "kafka_limits": {}}
+        return empty | {"topics": [rows[region]], "residency": {region: {}}}
 
     monkeypatch.setattr(http, "get_json", answer)
     command = "mirror status --json --url us --url ap --url eu"

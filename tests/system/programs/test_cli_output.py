@@ -85,7 +85,8 @@ def test_an_unknown_region_is_refused_instead_of_asking_another(command):
 def test_groups_are_shown_for_every_region_that_is_asked(monkeypatch):
     async def get_json(url, *_):
         state = "home" if url == "a" else "synced"
-        return {"region": url, "groups": [{"group": "billing", "home": "a", "state": state}]}
+        row = {"group": "billing", "home": "a", "state": state, "reason": ""}
+        return {"region": url, "groups": [row], "unmatched": []}
 
     monkeypatch.setattr("dwcp.client.http.get_json", get_json)
     command = ["mirror", "groups", "--url", "a", "--url", "b"]
