@@ -125,7 +125,7 @@ def _changes(chosen: dict[str, Any]) -> Iterator[Event]:
 def _documents(chosen: dict[str, Any]) -> Iterator[EntityDocument]:
     if chosen["path"] is not None:
         return itertools.islice(read_jsonl(chosen["path"]), chosen["events"])
-    return iter(open_stream(chosen["stream"], _plan(chosen)).items)
+    return open_stream(chosen["stream"], _plan(chosen))
 
 
 def _plan(chosen: dict[str, Any]) -> Plan:

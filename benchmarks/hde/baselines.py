@@ -88,7 +88,7 @@ def _data_sets(data: Path) -> Iterator[tuple[str, list[LogRecord]]]:
     for name in FOLDERS:
         yield name, _records(_files(data / name))
     for name in ("vm", "node", "pod"):
-        yield name, _records(open_stream(name, Plan(1_000, _CHANGES, data=data)).items)
+        yield name, _records(open_stream(name, Plan(1_000, _CHANGES, data=data)))
 
 
 def _encoder(baseline: bytes = b"") -> FlowEncoder:

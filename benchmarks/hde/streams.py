@@ -6,7 +6,7 @@ stream         what
 vm             Nova servers along Bitbrains series; each reports every 300 s, 2 s of jitter
 node           copies of a real node with a list of images; each reports every 10 s
 pod            copies of real pods that change in random order, restart, and get replaced
-synthetic-*    the same three made up; the generator counts the fresh random bits it puts in
+synthetic-*    the same three made up
 ============== ==============================================================================
 
 The first event of an entity is its whole document, fresh to everybody; how many there are is
@@ -33,7 +33,7 @@ from benchmarks.hde.documents import (
     load_objects,
     load_vms,
 )
-from benchmarks.hde.synthetic import CountingDice, synthetic_nodes, synthetic_pods, synthetic_vms
+from benchmarks.hde.synthetic import synthetic_nodes, synthetic_pods, synthetic_vms
 from dwcp.inputs.documents import EntityDocument
 from schemas.errors import ConfigError
 
@@ -64,22 +64,8 @@ class Plan(NamedTuple):
     data: Path = DATA
 
 
-class Stream(NamedTuple):
-    """A stream, and what the generator knows of it.
-
-    Attributes:
-        name: Its name.
-        items: Its events; a document is only valid until the next one is asked for.
-        dice: Counts the bits of a synthetic stream while it runs; else None.
-    """
-
-    name: str
-    items: Iterator[EntityDocument]
-    dice: CountingDice | None
-
-
-def open_stream(name: str, plan: Plan) -> Stream:
-    """Begin a stream.
+def open_stream(name: str, plan: Plan) -> Iterator[EntityDocument]:
+    """Begin a stream. A document is only valid until the next one is asked for.
 
     Raises:
         ConfigError: There is no such stream, an argument cannot be, or its data is not there.
@@ -90,10 +76,10 @@ def open_stream(name: str, plan: Plan) -> Stream:
         if getattr(plan, field) < 1:
             raise ConfigError(field, getattr(plan, field), "give at least 1")
     if name in _SYNTHETIC:
-        dice = CountingDice(f"{name} {plan.seed}")
+        dice = random.Random(f"{name} {plan.seed}")
         made = _SYNTHETIC[name](dice, plan.entity_count)
-        return Stream(name, itertools.islice(made, plan.event_count), dice)
-    return Stream(name, itertools.islice(_REAL[name](plan), plan.event_count), None)
+        return itertools.islice(made, plan.event_count)
+    return itertools.islice(_REAL[name](plan), plan.event_count)
 
 
 def _vms(plan: Plan) -> Iterator[EntityDocument]:
@@ -186,7 +172,7 @@ _REAL: Final[dict[str, Callable[[Plan], Iterator[EntityDocument]]]] = {
     "node": _nodes,
     "pod": _pods,
 }
-_SYNTHETIC: Final[dict[str, Callable[[CountingDice, int], Iterator[EntityDocument]]]] = {
+_SYNTHETIC: Final[dict[str, Callable[[random.Random, int], Iterator[EntityDocument]]]] = {
     "synthetic-vm": synthetic_vms,
     "synthetic-node": synthetic_nodes,
     "synthetic-pod": synthetic_pods,

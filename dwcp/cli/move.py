@@ -62,7 +62,7 @@ def move(path: str, url: str, access: NodeAccess, *, as_json: bool, **fields: An
         TransferSpeedColumn(),
         TextColumn("{task.fields[left]}"),
     )
-    options = {name: fields.pop(name) for name in MoveOptions._fields}
+    options = MoveOptions(**{name: fields.pop(name) for name in MoveOptions._fields})
     wanted = MoveOrder(path, **fields)
     with Progress(*columns, console=progress_console, transient=True) as progress:
         bar = progress.add_task(visible(path), total=None, left="")
@@ -81,7 +81,7 @@ def move(path: str, url: str, access: NodeAccess, *, as_json: bool, **fields: An
                 left=left,
             )
 
-        found = asyncio.run(move_image(url, wanted, access, show, **options))
+        found = asyncio.run(move_image(url, wanted, access, show, options))
     if as_json:
         emit_json(found)
         return

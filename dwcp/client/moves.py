@@ -1,9 +1,4 @@
-"""Moves an image between regions and waits for it, for Python services and our command.
-
-Example:
-    moved = await move_image("http://127.0.0.1:6066", MoveOrder("vm/web.img", "us-east"))
-    print(moved["sha256"], moved["sent_bytes"])
-"""
+"""Moves an image between regions, and waits for it."""
 
 import asyncio
 import time
@@ -18,15 +13,12 @@ SILENT_S: Final = 120.0  # for a node that restarts
 POLL_S: Final = 0.2
 
 
-async def move_image(  # noqa: PLR0913 - the released arguments stay
+async def move_image(
     url: str,
     order: MoveOrder,
     access: NodeAccess = NodeAccess(),  # noqa: B008 - it cannot change
     on_progress: Callable[[dict[str, Any]], None] = lambda _: None,
-    *,
-    dry_run: bool = False,
-    slow_down: bool = False,
-    skip_holes: bool = False,
+    options: MoveOptions = MoveOptions(),  # noqa: B008 - it cannot change
 ) -> dict[str, Any]:
     """Move an image or a guest, and return its entry of `GET /moves`. A cancel cancels the move.
 
@@ -37,16 +29,13 @@ async def move_image(  # noqa: PLR0913 - the released arguments stay
         order: What goes where.
         access: What gets us into the node.
         on_progress: Told several times a second.
-        dry_run: Only check both ends.
-        slow_down: Throttle a guest that outruns the link, instead of failing.
-        skip_holes: Do not hash the zeros of a sparse image's holes; `sha256` then stays empty.
+        options: Such as a dry run.
 
     Raises:
         MoveError: The image cannot be moved.
         NodeError: The node refuses, or is silent for two minutes.
     """
-    options = MoveOptions(dry_run, slow_down, skip_holes)._asdict()
-    fields = order._asdict() | options
+    fields = order._asdict() | options._asdict()
     await get_json(url, "/moves", access)  # begin no move that we may not follow
     move = await post_json(url, "/moves", fields, access)
     heard_s = time.monotonic()

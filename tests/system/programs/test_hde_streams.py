@@ -26,7 +26,7 @@ REAL = [
 
 def sha256(name: str, seed: int) -> str:
     plan = Plan(entity_count=50, event_count=200, seed=seed, data=DATA)
-    changes = list(changes_of(open_stream(name, plan).items))
+    changes = list(changes_of(open_stream(name, plan)))
     assert len(changes) == 200
     assert len({change["entity_id"] for change in itertools.islice(changes, 50)}) == 50
     return hashlib.sha256(repr(changes).encode()).hexdigest()
@@ -43,4 +43,4 @@ def test_what_cannot_be_is_named(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="entity_count = 0"):
         open_stream("synthetic-vm", Plan(entity_count=0))
     with pytest.raises(ConfigError, match=r"missing: .*bitbrains-vm"):
-        next(open_stream("vm", Plan(data=tmp_path)).items)
+        next(open_stream("vm", Plan(data=tmp_path)))
