@@ -37,7 +37,6 @@ def add_routes(
         answer = {"subject": subject, **destroyed._asdict(), "gone_by_s": await _gone_by_s(log_)}
         if call.body.erase and eraser is not None:
             answer["request"] = await eraser.request(subject)
-            answer["too_old"] = []  # the manual of 0.8.0 shows it
         return answer
 
     async def rewrap(_: Call) -> dict[str, int] | web.Response:

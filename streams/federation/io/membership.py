@@ -128,12 +128,6 @@ class Membership:
             levels[name] = min(announced, self._link_levels.get(name, announced))
         return levels
 
-    def unable_to_erase(self) -> frozenset[str]:
-        """Return the regions, ours too, with a node that knows no requests to erase."""
-        entries = self.directory.entries
-        announced = entries.keys() & {self.region, *self.others()}
-        return frozenset(name for name in announced if not entries[name].erases)
-
     # How they are reached
 
     def trusts(self, neighbour: str) -> bool:

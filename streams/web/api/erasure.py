@@ -47,8 +47,8 @@ DESTROY_KEYS: Final = Operation(
     "/keys/destroy",
     'Destroy the keys of a subject in all regions, {"subject": "patients/17"}',
     description="`keys` counts them, or is null without `encryption.keys`. `unread` counts the "
-    "keys that the node cannot read. With `erase`, `request` is the id of the stored request, and "
-    "`too_old` is empty. `gone_by_s` is when this region's "
+    "keys that the node cannot read. With `erase`, `request` is the id of the stored request. "
+    "`gone_by_s` is when this region's "
     "state topics have dropped today's changes, or null if their settings do not tell. "
     "A node that only mirrors stores no request.",
     body=DestroyBody,

@@ -34,7 +34,7 @@ def urls(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[dict[str, 
     for module in (http, local):
         monkeypatch.setattr(module, "STATUS_S", 3)
     nodes = {
-        "eu-west": CannedNode(200, json.dumps(STATUS | {"document": {}}).encode()),
+        "eu-west": CannedNode(200, json.dumps(STATUS | {"document": {}, "regions": []}).encode()),
         "us-east": CannedNode(200, b""),
     }
     folder = tmp_path / "dwcp" / "local"
@@ -46,7 +46,8 @@ def urls(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[dict[str, 
         {"region": name, "url": node.url, "bootstrap": node.url.removeprefix("http://")}
         for name, node in nodes.items()
     ]
-    (folder / "regions.json").write_text(json.dumps({"pid": holder.pid, "regions": regions}))
+    running = {"pid": holder.pid, "regions": regions, "control": nodes["eu-west"].url}
+    (folder / "regions.json").write_text(json.dumps(running))
     with holder, nodes["us-east"], nodes["eu-west"], nodes["eu-west"].answering():
         # Its command line is empty for a moment after the start.
         wait_until(lambda: local.find_local(folder), 10, "the stand-in process")
