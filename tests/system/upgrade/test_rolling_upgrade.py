@@ -111,6 +111,7 @@ class Upgrade:
             self.cluster.regions[killed].nodes[numbers[killed]].kill()
         await self.restart(release, numbers)
         await self._check(f"{numbers} on {release}")
+        await eventually(self._are_levels_known, f"the levels after {numbers} on {release}")
 
     async def restart(self, release, numbers):
         with starting(release):
@@ -121,6 +122,19 @@ class Upgrade:
         await region.nodes[number].stop()
         await region.start_node(number)
         await check_version(region.nodes[number], release)
+
+    async def _are_levels_known(self):
+        """Each of today's nodes names exactly the nodes and regions of the last release."""
+        urls = [node.url for region in self._regions for node in region.nodes]
+        statuses = [await get_json(url, "/status") for url in urls]
+        older = [status for status in statuses if status["version"] != dwcp.__version__]
+        for status in (status for status in statuses if status not in older):
+            nodes = [one["node"] for one in older if one["region"] == status["region"]]
+            regions = sorted({one["region"] for one in older} - {status["region"]})
+            level = status["level"]
+            if (level["older_nodes"], level["older_regions"]) != (nodes, regions):
+                return False
+        return True
 
     async def _check(self, step):
         await asyncio.gather(*(load.check(step) for load in self.loads))
