@@ -18,7 +18,7 @@ STATES: Final = (LINKED, LEFT, EVICTED)
 
 _ADDRESS: Final = re.compile(r"([^\s:,]+|\[[0-9a-fA-F:.]+\]):(\d{1,5})")
 _PORT_MAX: Final = 65_535
-_IS_COPY: Final = "is_copy"  # marks a copy of the file's addresses, stored for nodes of 0.2.0
+_IS_COPY: Final = "is_copy"  # stored addresses with this mark only repeat the file's
 _IS_TENTATIVE: Final = "is_tentative"
 
 
@@ -29,7 +29,7 @@ class Peer:
     Attributes:
         addresses: Where its nodes listen for links, `host:port`.
         state: `linked`; `left`: there are no links with it, either way; `evicted`: for ever.
-        is_tentative: It counts for nothing until it first answers. Older nodes count it at once.
+        is_tentative: It counts for nothing until it first answers.
     """
 
     addresses: tuple[str, ...] = ()

@@ -17,7 +17,7 @@ from transport.hde.blob import decode_blob, encode_blob
 from transport.hde.unit import NOTHING, Named
 
 CONTENT_BYTES_MAX: Final = 1 << 24
-POSTED: Final = " posted "  # in `Baseline.node`, before a service's id: older nodes accept that
+POSTED: Final = " posted "  # in `Baseline.node`, before a service's id
 _SAMPLE_BYTES: Final = 2_048
 _LEVEL: Final = 3
 

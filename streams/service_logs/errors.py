@@ -68,10 +68,6 @@ class NotOptedInError(AppendRefusedError):
         super().__init__(f'{feature} needs failover: append with "failover": true at the origin')
 
 
-class FailoverUnsupportedError(LogConflictError):
-    """A node of the origin or of a target could not read a log with failover."""
-
-
 class SecondLogError(LogConflictError):
     """Two regions write a log of this name."""
 

@@ -89,7 +89,7 @@ class Holding(Message):
     """One region's answer.
 
     Attributes:
-        is_supported: Whether all its nodes can read a log with failover.
+        is_supported: Always true, because 0.8.0 looks for it.
         has_plain_log: Whether it writes a log of this name without failover.
         has_room: Whether it has a topic of its own for the log, or may create one.
     """

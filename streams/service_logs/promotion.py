@@ -6,7 +6,6 @@ from typing import Final
 from schemas.errors import InvalidChangeError
 from streams.mirror.model.origin_rules import OriginRule
 from streams.service_logs.errors import (
-    FailoverUnsupportedError,
     ForceNeededError,
     LogNotFoundError,
     NotOriginError,
@@ -34,8 +33,6 @@ def copy_to_take(name: str, survey: Survey, region: str) -> Copy:
         raise SecondLogError(
             f"{topic} holds another log of this name: save it, and delete the topic"
         )
-    if not holding.is_supported:
-        raise FailoverUnsupportedError(f"upgrade all nodes of {region} to 0.5.0 first")
     if not holding.has_room:
         raise too_many_logs(name)
     return best

@@ -114,7 +114,7 @@ async def test_a_followed_policy_waits_for_its_retention(pair, is_refused):
 
 async def test_an_old_source_cannot_say_what_is_a_default_so_nothing_is_lowered(pair):
     await pair.stop(pair.source, pair.target)
-    pair.link(pair.source, pair.target, capabilities=frozenset({"mirror-evidence"}))
+    pair.link(pair.source, pair.target, capabilities=frozenset())
     await pair.mirror("a", follow_settings=True)
     pair.east.default_settings["retention.ms"] = "1000"
     pair.east.set_settings("t", {"segment.ms": "5"})

@@ -21,7 +21,6 @@ from streams.state.gossip.exchange import Exchange
 from streams.web import resources
 from streams.web.console import Sources
 from streams.web.service_logs import ServiceLogRoutes
-from streams.worker.app import follow_assignment
 
 
 class ServicesModule(Module):
@@ -65,7 +64,6 @@ class ServicesModule(Module):
             accepts = node.config.consensus.accept_logs
             self._logs = ServiceLogs(mirror, membership.tunnels, queries, accepts=accepts)
             ServiceLogRoutes(self._logs).add_to(server.web)
-            follow_assignment(server.app, self._logs.assign)
             server.app.task(supervised(self._logs.run))
             server.app.task(supervised(self._health.run))
         self._survey = ServiceSurvey(node, self._exchange, self._keys, self._logs, server.forwarder)

@@ -1,7 +1,7 @@
 """Builds and reads the mirror's link messages, `MirrorRequest` and `MirrorAnswer`. Pure."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from connectors.log import SettingSource, TopicPartition
 from schemas.registry import Record
@@ -11,8 +11,6 @@ from streams.mirror.model.problems import Problem
 from streams.mirror.model.source_topic import SourceTopic
 from streams.mirror.protocol.units import NO_EPOCH
 from streams.mirror.rules.rule import Rule
-
-EVIDENCE: Final = "mirror-evidence"  # capability: leader epochs, watermarks and states
 
 
 class SourceNode(NamedTuple):

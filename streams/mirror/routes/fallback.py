@@ -17,7 +17,7 @@ from schemas.errors import DwcpError, LogError, first_error
 from schemas.registry import Record
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.origin_rules import no_regions
-from streams.mirror.protocol.messages import EVIDENCE, SourceNode
+from streams.mirror.protocol.messages import SourceNode
 from streams.mirror.protocol.units import Range
 from streams.mirror.rules.rules import Rules
 from streams.mirror.source.session import MirrorSource
@@ -110,7 +110,7 @@ async def take_from_kafka(
         registry=None,
         adapts_window=mirror.settings.adapts_window,
     )
-    node = SourceNode(source, "", frozenset({EVIDENCE}), is_fallback=True, is_direct=bool(direct))
+    node = SourceNode(source, "", frozenset(), is_fallback=True, is_direct=bool(direct))
     upstreams: list[Upstream] = []
 
     def send(answer: Record) -> None:

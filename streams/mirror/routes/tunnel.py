@@ -16,7 +16,7 @@ from schemas.errors import DwcpError, MalformedMessageError
 from schemas.registry import Record, decode_bare, encode_bare
 from streams.links.tunnel import Tunnel
 from streams.mirror.mirror import Mirror
-from streams.mirror.protocol.messages import EVIDENCE, SourceNode
+from streams.mirror.protocol.messages import SourceNode
 from streams.mirror.rules.naming import is_control
 from streams.mirror.source.session import MirrorSource
 from streams.mirror.target.upstream import Upstream
@@ -24,7 +24,7 @@ from transport.amst.traffic import Traffic
 from transport.session.control import MIRROR_FLOWS, MIRROR_UNIT_BYTES_MAX
 
 SERVICE: Final = "mirror"
-CAPABILITIES: Final = frozenset({EVIDENCE})  # part of the service: others need another name
+CAPABILITIES: Final[frozenset[str]] = frozenset()  # part of the service: others need another name
 PIECE_BYTES: Final = 1 << 18
 WATCH_S: Final = 1.0
 _MESSAGES: Final = 0  # in place of a flow

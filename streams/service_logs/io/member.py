@@ -29,13 +29,12 @@ ANSWER_S: Final = 15.0
 
 
 class Member:
-    """`is_supported` says whether all nodes of the region can read logs with failover."""
+    """This region's answers about logs, and its questions to other regions."""
 
     def __init__(self, catalog: LogCatalog, queries: Queries, federation: Membership) -> None:
         self.catalog = catalog
         self.queries = queries
         self.federation = federation
-        self.is_supported = False
         self._settings = catalog.settings
 
     async def survey(
@@ -97,7 +96,7 @@ class Member:
         own = catalog.own(name)
         is_written_here = own is not None and not own.history.index.is_empty
         return Holding(
-            is_supported=self.is_supported,
+            is_supported=True,
             has_plain_log=own is not None and is_written_here and not catalog.epoch_of(own),
             membership=self._settings.membership(name),
             copies=tuple(self._copy_for(asker, stored) for stored in catalog.copies(name)),

@@ -7,7 +7,6 @@ from schemas.errors import DwcpError, InvalidChangeError
 from streams.mirror.rules.topic_gate import Use
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import (
-    FailoverUnsupportedError,
     NotOptedInError,
     NotOriginError,
     RegionUnreachableError,
@@ -200,10 +199,6 @@ class Origin:
     ) -> Survey:
         survey = await self._member.survey(name, regions, told, is_stored_here=False)
         for region, holding in survey.holdings.items():
-            if not holding.is_supported:
-                raise FailoverUnsupportedError(
-                    f"failover needs release 0.5.0 on every node of {region}: upgrade them first"
-                )
             if holding.has_plain_log and region != self._region:
                 raise SecondLogError(
                     f"{region} writes a log {name!r} too: delete {topic_of(name)} there, "

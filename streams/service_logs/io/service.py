@@ -5,7 +5,6 @@ from functools import partial
 
 from streams.links.io.queries import Queries
 from streams.mirror.mirror import Mirror
-from streams.ownership.assignment import Assignment
 from streams.service_logs.io import transfer
 from streams.service_logs.io.catalog import LogCatalog
 from streams.service_logs.io.member import Member
@@ -48,11 +47,6 @@ class ServiceLogs:
         if tunnels is not None:
             tunnels.services[WATCH] = self.target.serve_watch
             tunnels.services[TRANSFER] = partial(transfer.serve, self.catalog, federation.lease)
-
-    def assign(self, assignment: Assignment) -> None:
-        """Follow a rebalance of the region's consumer group."""
-        self.member.is_supported = bool(assignment.capabilities)
-        self._upkeep.wakeup.set()
 
     async def run(self) -> None:
         """Run until cancelled."""

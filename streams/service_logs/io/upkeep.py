@@ -151,7 +151,7 @@ class Upkeep:
 
     async def _note_upgrade(self) -> None:
         """A log from before the note has no trace of `"regions": []`, so it stays where it is."""
-        if not self._member.is_supported or UPGRADED in self._settings.explicit:
+        if UPGRADED in self._settings.explicit:
             return
         await self._catalog.list_topics()
         names = [
@@ -180,7 +180,6 @@ class Upkeep:
         settings = self._settings
         return (
             stored.origin == self._catalog.region
-            and self._member.is_supported
             and UPGRADED in settings.explicit
             and stored.name not in settings.explicit
             and not settings.targets(stored.name)

@@ -42,19 +42,12 @@ async def mirror_to_a_stranger(a, b, _):
     await b.comes_to_hold(entries(1, 10))
 
 
-async def add_an_older_node(a, b, _):
-    await opt_in(a)
-    b.node.logs.member.is_supported = False
-
-
 async def fill_the_target(a, b, _):
     await opt_in(a)
     await b.node.post("/logs/own", ENTRY | {"regions": []})
 
 
-@pytest.mark.long_except(
-    "halt-ForceNeeded", "add_an_older_node-FailoverUnsupported", "fill_the_target-InvalidChange"
-)
+@pytest.mark.long_except("halt-ForceNeeded", "fill_the_target-InvalidChange")
 @pytest.mark.parametrize(
     ("prepare", "refusal"),
     [
@@ -62,7 +55,6 @@ async def fill_the_target(a, b, _):
         (leave_plain, "NotOptedIn"),
         (halt, "ForceNeeded"),
         (mirror_to_a_stranger, "NotOrigin"),
-        (add_an_older_node, "FailoverUnsupported"),
         (fill_the_target, "InvalidChange"),
     ],
 )

@@ -12,7 +12,6 @@ from connectors.errors import NoTransactionsError
 from connectors.log import NewRecord, TopicSpec
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogUnavailableError
-from streams.ownership.assignment import Assignment
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.io.regions import WATCH
 from streams.service_logs.records import OptIn, Stamp, encode
@@ -20,10 +19,6 @@ from tests.harness.simulated.service_logs.calls import LOG, TOPIC, entries
 from tests.harness.waiting import until
 
 FOR_EVER = {"retention.ms": "-1", "retention.bytes": "-1"}
-
-
-def add_old_node(region):
-    region.nodes[0].logs.assign(Assignment(frozenset()))
 
 
 @pytest.mark.long_except("NoTransactionsError")
@@ -55,19 +50,11 @@ async def test_a_hundred_appends_wait_at_once(opted_in):
     assert {answer.status for answer in await asyncio.gather(*waiting)} == {200}
 
 
-@pytest.mark.parametrize(
-    ("name", "fault", "reason"),
-    [
-        ("a", add_old_node, "FailoverUnsupported"),
-        ("c", add_old_node, "FailoverUnsupported"),
-        ("c", lambda region: region.kill(), "RegionUnreachable"),
-    ],
-)
-async def test_a_refused_opt_in_changes_nothing(world, name, fault, reason):
-    a, b, _ = world
-    fault(world.regions[name])
+async def test_a_refused_opt_in_changes_nothing(world):
+    a, b, c = world
+    c.kill()
 
-    assert (await a.append(entries(1, 3), failover=True)).reason == reason
+    assert (await a.append(entries(1, 3), failover=True)).reason == "RegionUnreachable"
 
     await asyncio.sleep(5)
     assert not [topic for region in world for topic in region.cluster.topics() if TOPIC in topic]
