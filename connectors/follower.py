@@ -18,6 +18,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from connectors.log import Log, LogRecord
 from connectors.retries import PAUSE_MAX_S, Retries
+from connectors.timing import first_of
 from connectors.topic_ids import NO_TOPIC_ID
 from schemas.errors import LogError, LogUnavailableError, OffsetOutOfRangeError
 
@@ -122,16 +123,10 @@ class Follower:
 
     async def _read_and_check(self, on_update: OnUpdate) -> None:
         reading = self._reading = _Reading(await self._id(), await self._start(), await self._end())
-        jobs = self._read(reading, on_update), self._keep_checking(reading)
-        tasks = [asyncio.create_task(job) for job in jobs]
         try:
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            await next(task for task in tasks if task in done)
+            await first_of(self._read(reading, on_update), self._keep_checking(reading))
         finally:
             self._reading = None
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _read(self, reading: _Reading, on_update: OnUpdate) -> None:
         async def deliver(records: list[LogRecord], next_offset: int) -> None:

@@ -1,8 +1,9 @@
-"""The clocks, the wake-up call and the errors that background loops share."""
+"""The clocks, the waits and the errors that background loops share."""
 
 import asyncio
 import contextlib
 import time
+from collections.abc import Awaitable
 from typing import Final, TypeVar
 
 from schemas.errors import LogError, WriterFencedError
@@ -31,6 +32,25 @@ async def wait_for_event(event: asyncio.Event, seconds: float) -> None:
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(seconds):
             await event.wait()
+
+
+async def first_of(*jobs: Awaitable[object]) -> None:
+    """Wait until one job has ended; raise the error of the first in this order that has failed.
+
+    Coroutines run only as long as this call: they are cancelled, and their cleanup is awaited.
+    Futures and tasks belong to the caller, and go on.
+    """
+    futures = [asyncio.ensure_future(job) for job in jobs]
+    started = [future for future in futures if future not in jobs]
+    try:
+        await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
+        for future in futures:
+            if future.done():
+                future.result()
+    finally:
+        for task in started:
+            task.cancel()
+        await asyncio.gather(*started, return_exceptions=True)
 
 
 async def shielded(work: asyncio.Future[_T]) -> _T:

@@ -13,6 +13,7 @@ from typing import Any
 
 import click
 
+from connectors.timing import first_of
 from dwcp.cli.output import (
     FAILED,
     console,
@@ -204,11 +205,7 @@ async def _keep(folder: Path, options: dict[str, Any]) -> None:
         console.print("Open a console and try cutting a link. Press Ctrl-C to stop.")
         rate_per_s = options["rate"] or RATE_PER_S
         async with steady_load(cluster.bootstraps, rate_per_s) as writing:
-            stopping = asyncio.ensure_future(stop.wait())
-            await asyncio.wait((stopping, writing), return_when=asyncio.FIRST_COMPLETED)
-            stopping.cancel()
-            if writing.done():
-                writing.result()
+            await first_of(writing, stop.wait())
 
 
 @contextlib.asynccontextmanager

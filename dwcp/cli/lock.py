@@ -13,6 +13,7 @@ from typing import Final, Self
 import click
 
 from connectors.embedded.process import GuardedProcess
+from connectors.timing import first_of
 from dwcp.cli.client import access_options, url_option
 from dwcp.cli.output import reports_errors
 from dwcp.client.http import NodeAccess
@@ -117,7 +118,7 @@ async def _run_while_held(
             raise ConfigError("COMMAND", command[0], f"cannot run it ({error})") from error
         try:
             while process.exit_code is None and not held.lost.is_set():
-                await _first_of(process.wait(), held.lost.wait(), ctrl_z.is_pressed.wait())
+                await first_of(process.wait(), held.lost.wait(), ctrl_z.is_pressed.wait())
                 if ctrl_z.is_pressed.is_set():
                     process.suspend()
                     ctrl_z.suspend_us()
@@ -146,16 +147,7 @@ async def _resume_if_held(process: GuardedProcess, held: Lock, renew: _Renew) ->
             process.resume()
 
     if process.is_suspended:
-        await _first_of(resume(), held.lost.wait())
-
-
-async def _first_of(*waits: Awaitable[object]) -> None:
-    tasks = [asyncio.ensure_future(wait) for wait in waits]
-    try:
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        for task in tasks:
-            task.cancel()
+        await first_of(resume(), held.lost.wait())
 
 
 class _CtrlZ:

@@ -18,6 +18,7 @@ from connectors.cluster_identity import with_identity
 from connectors.kafka.log import KafkaLog
 from connectors.retries import Retries
 from connectors.supervisor import Supervisor, in_module, running, supervised
+from connectors.timing import first_of
 from dwcp.config.region import RegionConfig
 from dwcp.node.access import kafka_client, neighbours_of, web_credentials, web_guard
 from dwcp.node.app_settings import app_settings, console_settings
@@ -251,15 +252,7 @@ class RegionNode:
 
     async def _load_until(self, stop: asyncio.Event) -> None:
         """Loading may wait long for Kafka, and has nothing to hand over."""
-        loading, stopping = asyncio.create_task(self._load()), asyncio.create_task(stop.wait())
-        try:
-            await asyncio.wait((loading, stopping), return_when=asyncio.FIRST_COMPLETED)
-            if loading.done():
-                loading.result()
-        finally:
-            loading.cancel()
-            stopping.cancel()
-            await asyncio.gather(loading, stopping, return_exceptions=True)
+        await first_of(self._load(), stop.wait())
 
     def _status_of(self, modules: Iterable[Module]) -> Json:
         """Leave out memory and health: they cost too much for the console's look each second."""
@@ -397,10 +390,4 @@ class RegionNode:
             self._failed.set_exception(error)
 
     async def _until(self, stop: asyncio.Event) -> None:
-        stopping = asyncio.ensure_future(stop.wait())
-        try:
-            await asyncio.wait((stopping, self._failed), return_when=asyncio.FIRST_COMPLETED)
-            if self._failed.done():
-                self._failed.result()
-        finally:
-            stopping.cancel()
+        await first_of(self._failed, stop.wait())

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 import structlog
 
 from connectors.embedded.guard import guarded
+from connectors.timing import first_of
 from dwcp.config.region import RegionConfig
 from schemas.addresses import join_address, split_address
 from schemas.errors import ConfigError
@@ -145,10 +146,8 @@ async def _run_once(command: Sequence[str], stop: asyncio.Event) -> int:
         start_new_session=True,
     )
     assert process.stdin is not None, "it is a pipe"
-    exiting, stopping = asyncio.create_task(process.wait()), asyncio.create_task(stop.wait())
     try:
-        await asyncio.wait((exiting, stopping), return_when=asyncio.FIRST_COMPLETED)
+        await first_of(process.wait(), stop.wait())
     finally:
-        stopping.cancel()
         process.stdin.close()
-    return await exiting
+    return await process.wait()

@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import time
 
+from connectors.timing import first_of
 from schemas.errors import DwcpError
 from streams.links.io.outbound_settings import LinkSession
 from transport.aio.probing import delivers_within
@@ -16,17 +17,8 @@ from transport.amst.path_choice import LOOK_S, PathTrial
 
 async def wait_until_better(session: LinkSession, path: str, trial: PathTrial) -> bool:
     """Return True when the session should move to the path, or False as soon as it has ended."""
-    comparing = asyncio.ensure_future(_compare(session, path, trial))
-    ending = asyncio.ensure_future(session.ended.wait())
-    try:
-        await asyncio.wait((comparing, ending), return_when=asyncio.FIRST_COMPLETED)
-        if comparing.done():
-            comparing.result()
-        return not session.ended.is_set()
-    finally:
-        comparing.cancel()
-        ending.cancel()
-        await asyncio.gather(comparing, ending, return_exceptions=True)
+    await first_of(_compare(session, path, trial), session.ended.wait())
+    return not session.ended.is_set()
 
 
 async def _compare(session: LinkSession, path: str, trial: PathTrial) -> None:

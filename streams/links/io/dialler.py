@@ -12,6 +12,7 @@ from typing import Final
 import structlog
 
 from connectors.retries import backoff_s
+from connectors.timing import first_of
 from schemas.access_errors import TlsError
 from schemas.errors import DwcpError, NodeUnreachedError, PeerRefusedError, first_error
 from schemas.safe_text import safe_text
@@ -141,17 +142,13 @@ async def _take_over(outgoing: OutboundSettings, former: LinkSession) -> None:
 async def _run_to_the_end(shipping: OutboundLink, moved: asyncio.Event) -> None:
     """Run a session; when our partitions move, or we are cancelled, it ends in order first."""
     running = asyncio.ensure_future(shipping.run())
-    moving = asyncio.ensure_future(moved.wait())
     try:
-        await asyncio.wait((running, moving), return_when=asyncio.FIRST_COMPLETED)
-        if running.done():
-            running.result()
+        await first_of(running, moved.wait())
     finally:
-        moving.cancel()
         try:
             text = "partitions moved" if moved.is_set() else "the node stops"
             if not running.done() and shipping.stop(text):
                 await asyncio.wait((running,), timeout=shipping.drain_s + CLOSE_S)
         finally:
             running.cancel()
-            await asyncio.gather(running, moving, return_exceptions=True)
+            await asyncio.gather(running, return_exceptions=True)

@@ -9,6 +9,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 import structlog
 
+from connectors.timing import first_of
 from schemas.access_errors import WrongIdentityError
 from schemas.errors import (
     DwcpError,
@@ -166,10 +167,7 @@ class InboundLink:
         work = (self._pump(), self._ending.wait(), *map(self._run_channel, self._channels))
         tasks: list[asyncio.Future[Any]] = [asyncio.ensure_future(job) for job in work]
         try:
-            awaited = (*tasks, self._failed)
-            done, _ = await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
-            for task in done:
-                task.result()
+            await first_of(*tasks, self._failed)
         finally:
             for task in tasks:
                 task.cancel()

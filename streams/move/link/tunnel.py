@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from connectors.timing import first_of
 from schemas.errors import MoveError, UnexpectedMessageError
 from schemas.registry import Record
 from streams.move.host.tasks import in_thread
@@ -122,7 +123,7 @@ class Tunnel:
     async def unless_overflowing(self, reply: asyncio.Future[bytes]) -> bytes | None:
         """Wait for a reply that the caller can do without."""
         if not reply.done():
-            await asyncio.wait((reply, self._overflow), return_when=asyncio.FIRST_COMPLETED)
+            await first_of(reply, self._overflow)
         return reply.result() if reply.done() else None
 
     @contextlib.contextmanager

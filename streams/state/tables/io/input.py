@@ -16,7 +16,7 @@ import structlog
 from connectors.errors import CorruptBatchError, LogDivergedError, TopicIdChangedError
 from connectors.log import EpochOffset, LogRecord, RecordRange
 from connectors.retries import Retries
-from connectors.timing import now_s, wall_ms
+from connectors.timing import first_of, now_s, wall_ms
 from schemas.errors import (
     DwcpError,
     LogError,
@@ -189,12 +189,7 @@ class TableInput:
         await self._report_lost_tombstones(seen)
         await self._pass_deleted(seen)
         self._note_input(seen)
-        async with asyncio.TaskGroup() as tasks:
-            reading = tasks.create_task(self._read(seen))
-            watching = tasks.create_task(self._watch(seen))
-            await asyncio.wait({reading, watching}, return_when=asyncio.FIRST_COMPLETED)
-            reading.cancel()
-            watching.cancel()
+        await first_of(self._read(seen), self._watch(seen))
 
     async def _look(self) -> _Input | None:
         asked_s = now_s()
