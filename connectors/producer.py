@@ -12,7 +12,6 @@ Example:
 """
 
 import asyncio
-import contextlib
 import functools
 import os
 from collections.abc import Callable, Mapping, Sequence
@@ -38,6 +37,7 @@ from connectors.producing.differ import Differ, Known
 from connectors.producing.resend_requests import answer_wanted
 from connectors.producing.unsettled import UnsettledChanges
 from connectors.regions import check_owner, region_of, state_partition_count
+from connectors.timing import wait_for_event
 from connectors.tracing import traceparent
 from schemas.changes import (
     LATE,
@@ -532,8 +532,7 @@ class StateProducer:
                 pending.arrived.clear()
                 continue
             if linger_ms := self._settings.linger_ms:
-                with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(pending.is_full.wait(), linger_ms / 1_000)
+                await wait_for_event(pending.is_full, linger_ms / 1_000)
             batch = pending.take()
             await self._senders[partition].send(batch)
             self._queued_count -= len(batch)

@@ -27,11 +27,12 @@ def wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-async def wait_for_event(event: asyncio.Event, seconds: float) -> None:
-    """Wait until an event is set, but no longer than this."""
+async def wait_for_event(event: asyncio.Event, seconds: float | None) -> bool:
+    """Wait until an event is set, but no longer than this; return False if the time ran out."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(seconds):
-            await event.wait()
+            return await event.wait()
+    return False
 
 
 async def first_of(*jobs: Awaitable[object]) -> None:

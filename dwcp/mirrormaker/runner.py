@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import structlog
 
+from connectors.timing import wait_for_event
 from dwcp.config.region import RegionConfig, parse_config
 from dwcp.inputs.files import read_text, reading
 from dwcp.mirrormaker.processes import announce, reserved_port
@@ -136,8 +137,7 @@ async def run_nodes(configs: Mapping[str, RegionConfig], stop: asyncio.Event) ->
                     if unreachable == {*configs} and not any(node.is_ready for node in others):
                         raise
                     log.warning("mirror.target_down", cluster=alias, error=str(error))
-                    with contextlib.suppress(TimeoutError):
-                        await asyncio.wait_for(stop.wait(), RETRY_S)
+                    await wait_for_event(stop, RETRY_S)
         except DwcpError as error:
             raise _in_terms_of_the_file(error, alias) from None
         finally:

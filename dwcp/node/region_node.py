@@ -18,7 +18,7 @@ from connectors.cluster_identity import with_identity
 from connectors.kafka.log import KafkaLog
 from connectors.retries import Retries
 from connectors.supervisor import Supervisor, in_module, running, supervised
-from connectors.timing import first_of
+from connectors.timing import first_of, wait_for_event
 from dwcp.config.region import RegionConfig
 from dwcp.node.access import kafka_client, neighbours_of, web_credentials, web_guard
 from dwcp.node.app_settings import app_settings, console_settings
@@ -219,9 +219,7 @@ class RegionNode:
         """Also after each move, because the node may give new partitions away at once."""
         while True:
             self._measure_memory()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(MEMORY_S):
-                    await self._node.rebalances.next().wait()
+            await wait_for_event(self._node.rebalances.next(), MEMORY_S)
 
     def _build_modules(self, client: Json) -> None:
         self._node = node = build_foundation(self._config, client, self._log, self._fail)

@@ -1,7 +1,6 @@
 """Runs several nodes of one region on this machine, and restarts those that exit."""
 
 import asyncio
-import contextlib
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -11,7 +10,7 @@ from urllib.parse import urlsplit
 import structlog
 
 from connectors.embedded.guard import guarded
-from connectors.timing import first_of
+from connectors.timing import first_of, wait_for_event
 from dwcp.config.region import RegionConfig
 from schemas.addresses import join_address, split_address
 from schemas.errors import ConfigError
@@ -131,8 +130,7 @@ async def _keep_running(worker: Worker, stop: asyncio.Event) -> None:
             worker.fatal_exit_code = exit_code
             stop.set()
             return
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(stop.wait(), RESTART_DELAYS_S[early_exits])
+        if await wait_for_event(stop, RESTART_DELAYS_S[early_exits]):
             return
         early_exits += 1
         worker.restarts += 1

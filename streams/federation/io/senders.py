@@ -10,6 +10,7 @@ from typing import Final
 import structlog
 
 from connectors.retries import Retries
+from connectors.timing import wait_for_event
 from schemas.errors import LogError
 from streams.federation.io.known_nodes import KnownNodes
 from streams.federation.peers import Peer, Peers
@@ -115,9 +116,7 @@ class PeerSenders:
                 for sender in set(self.senders) - running.keys():
                     running[sender] = tasks.create_task(_keep_sending(sender))
                 is_waiting = any(learned.is_waiting for learned in self._learned.values())
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(GRACE_S / 4 if is_waiting else None):
-                        await self._changed.wait()
+                await wait_for_event(self._changed, GRACE_S / 4 if is_waiting else None)
 
     def _update(self) -> None:
         """Make senders for those who came, and forget those who went."""

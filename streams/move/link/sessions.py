@@ -1,10 +1,10 @@
 """The open sessions to other regions' nodes."""
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from connectors.timing import wait_for_event
 from schemas.errors import MoveError
 from schemas.ids import NAME_SUFFIX
 from streams.move import status
@@ -58,9 +58,7 @@ class Sessions:
     async def wait_for_new(self, timeout_s: float) -> None:
         """Sleep, but wake when a session opens."""
         self._came.clear()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await self._came.wait()
+        await wait_for_event(self._came, timeout_s)
 
     async def reach(self, move: MoveStatus, wait: WaitForLink | None = None) -> MoveLink:
         """Wait for a move's session, and show that. A dry run waits only briefly."""

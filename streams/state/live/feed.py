@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from connectors.json_lines import CHUNK_BYTES, KEEP_ALIVE_S, PROGRESS_S
 from connectors.kafka.connections import shared_task
 from connectors.log import BatchReader, FetchedBatches, LogRecord
+from connectors.timing import wait_for_event
 from schemas.errors import DwcpError, LogError, LogUnavailableError
 from streams.state.live.audience import Audience
 from streams.state.live.positions import Cursor, Position, PositionExpiredError
@@ -197,9 +198,7 @@ class Feed:
             are_all_slow = len(slow) == len(audience.watches)
             if not (are_all_slow and _time() < deadline_s and self._may_wait(self)):
                 break
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_LOOK_S):
-                    await slow[0].has_room.wait()
+            await wait_for_event(slow[0].has_room, _LOOK_S)
         for watch in slow:
             audience.remove(watch)
             watch.needs_feed = True

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from connectors.json_lines import KEEP_ALIVE_S, PROGRESS_S, WRITE_BYTES, in_chunks
+from connectors.timing import wait_for_event
 from schemas.errors import DwcpError, NodeError, PartitionNotHeldError
 from streams.state.queries.client_table import ClientTable, IdBudget
 from streams.state.queries.filters import Filter
@@ -134,9 +135,7 @@ class PlainWatch:
     async def chunks(self, *, is_frequent: bool) -> AsyncGenerator[bytes, None]:
         """Yield lines, and finally raise the `DwcpError` that ends the watch."""
         while self._error is None:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(PROGRESS_S if is_frequent else KEEP_ALIVE_S):
-                    await self._arrived.wait()
+            await wait_for_event(self._arrived, PROGRESS_S if is_frequent else KEEP_ALIVE_S)
             self._arrived.clear()
             # An empty line when nothing came, so that a client that left is noticed.
             lines = self._take_lines() if self._pending else [b"\n"]

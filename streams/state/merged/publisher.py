@@ -48,6 +48,7 @@ from connectors.log import (
 )
 from connectors.retries import Retries
 from connectors.shared_transactions import SharedTransactions
+from connectors.timing import now_s, wait_for_event
 from schemas.errors import DwcpError, LogError, LogUnavailableError, WriterFencedError
 from streams.cleanup_times import compaction_s
 from streams.state.merged.output import Contents, Delete, LeftOutError, Output
@@ -278,9 +279,7 @@ class MergedPublisher:
 
     async def _wait_for_change(self, until_s: float) -> None:
         self._has_changed.clear()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout_at(until_s):
-                await self._has_changed.wait()
+        await wait_for_event(self._has_changed, until_s - now_s())
 
     async def _close_segment(self, writer: AtomicWriter) -> None:
         """Write the last deleted entity once more, or an idle partition keeps its documents.

@@ -1,7 +1,6 @@
 """Asks neighbours for what residency has withheld and now allows; see `refill`."""
 
 import asyncio
-import contextlib
 import time
 from collections import defaultdict
 from collections.abc import Callable, Collection
@@ -9,6 +8,7 @@ from typing import Final
 
 import structlog
 
+from connectors.timing import wait_for_event
 from streams.federation.gaps import Gaps
 from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.owning.partition import OwnedPartition
@@ -122,9 +122,7 @@ class Refiller:
             changed = self._gaps.changed
             has_progressed = await self._round()
             pause_s = LEAD_S if has_progressed else min(2 * pause_s, PAUSE_MAX_S)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause_s if self._gaps.mendings else None):
-                    await changed.wait()
+            if await wait_for_event(changed, pause_s if self._gaps.mendings else None):
                 pause_s = LEAD_S
 
     async def _round(self) -> bool:

@@ -9,13 +9,12 @@ first by name asks by itself.
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Collection
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 
 import structlog
 
-from connectors.timing import shielded
+from connectors.timing import shielded, wait_for_event
 from schemas.errors import LinkClosedError
 from schemas.registry import Record
 from schemas.safe_text import HIDDEN
@@ -80,9 +79,7 @@ class Asking:
         waiting = self._next
         try:
             while True:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(wait_s):
-                        await self.wanted.wait()
+                await wait_for_event(self.wanted, wait_s)
                 self.wanted.clear()
                 waiting, self._next = self._next, asyncio.get_running_loop().create_future()
                 waiting.set_result(await self._compare())

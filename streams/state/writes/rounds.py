@@ -9,13 +9,13 @@ each partition answers its own writes.
 """
 
 import asyncio
-import contextlib
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Collection, Hashable, Iterable
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from connectors.timing import wait_for_event
 from schemas.errors import OutcomeUnknownError
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.writes.appending import Part
@@ -97,9 +97,7 @@ class Rounds:
     async def _gather(self) -> None:
         if wait_s := self._gathering_s():
             self._gathered.clear()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
-                    await self._gathered.wait()
+            await wait_for_event(self._gathered, wait_s)
 
     def _gathering_s(self) -> float:
         if self._resumed or self._was_full:  # others may wait for the turn of a resumed write

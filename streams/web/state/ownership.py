@@ -20,6 +20,7 @@ import structlog
 from aiohttp import web
 
 from connectors.retries import Retries
+from connectors.timing import wait_for_event
 from schemas.errors import LogError, NodeError, WriterFencedError
 from streams.ownership.assignment import STATE, Owner
 from streams.state.partitions.owning.manager import PartitionManager
@@ -124,10 +125,7 @@ class OwnershipCheck:
     async def _ask(self) -> None:
         if time.monotonic() >= self._confirmed_until_s and not self._is_coordinator_late:
             self._is_confirmed.clear()
-            try:
-                async with asyncio.timeout(COORDINATOR_S):
-                    await self._is_confirmed.wait()
-            except TimeoutError:
+            if not await wait_for_event(self._is_confirmed, COORDINATOR_S):
                 self._is_coordinator_late = True
         if time.monotonic() >= self._confirmed_until_s:
             await asyncio.gather(*map(self._ask_sibling, self._sibling_urls()))

@@ -14,6 +14,7 @@ from typing import Final
 import structlog
 
 from connectors.log import RecordRange
+from connectors.timing import now_s, wait_for_event
 from schemas.errors import BadUnitError, LinkError
 from schemas.safe_text import safe_text
 from streams import topics
@@ -108,10 +109,8 @@ class ReplicaWriter:
 
     async def _wait_for_units(self) -> None:
         """Wait for a unit or the end, or until an ACK is due."""
-        try:
-            async with asyncio.timeout_at(self._ack_due_s if self._unacknowledged else None):
-                await self._came.wait()
-        except TimeoutError:
+        wait_s = self._ack_due_s - now_s() if self._unacknowledged else None
+        if not await wait_for_event(self._came, wait_s):
             self._send_ack()
             self._flush()
 

@@ -23,6 +23,7 @@ from typing import Final
 from connectors.log import Append, LogRecord, NewRecord
 from connectors.records import records_until
 from connectors.retries import Retries
+from connectors.timing import wait_for_event
 from schemas.changes import StateChange, is_withheld
 from schemas.errors import (
     DwcpError,
@@ -195,8 +196,7 @@ class Detour:
             await self._work_off()
 
         async def pause(pause_s: float) -> None:
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._is_awaited.wait(), pause_s)
+            await wait_for_event(self._is_awaited, pause_s)
             self._is_awaited.clear()
 
         await self._retries().repeat(catch_up, POLL_S, sleep=pause)

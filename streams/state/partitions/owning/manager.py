@@ -35,6 +35,7 @@ from connectors.errors import UndecidedTransactionError
 from connectors.log import Log, LogRecord
 from connectors.shared_transactions import SharedTransactions
 from connectors.supervisor import in_module, vital
+from connectors.timing import wait_for_event
 from schemas.errors import DwcpError, LogError
 from schemas.log_trouble import LogTroubleError
 from streams.ownership.assignment import Confirm
@@ -412,9 +413,8 @@ class PartitionManager:
                 await self.release(number)
                 if not assignment.is_revoked:
                     assignment.interrupted.clear()
-                with contextlib.suppress(TimeoutError):
-                    delay_s = TROUBLE_S if self._needs_operator(number) else RETRY_S
-                    await asyncio.wait_for(assignment.interrupted.wait(), delay_s)
+                delay_s = TROUBLE_S if self._needs_operator(number) else RETRY_S
+                await wait_for_event(assignment.interrupted, delay_s)
 
     async def _own(self, number: int, assignment: _Assignment) -> None:
         """Recover a partition, and return when that fails or it is lost or revoked."""
