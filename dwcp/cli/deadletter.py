@@ -14,6 +14,7 @@ from dwcp.cli.literal import styled, value_text, visible
 from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
 from dwcp.inputs.files import read_text
 from schemas.errors import ConfigError, EventError, InvalidChangeError
+from schemas.wording import counted, shown_names
 
 if TYPE_CHECKING:
     from connectors.log import Log
@@ -52,7 +53,7 @@ def list_letters(client: dict[str, Any], limit: int, *, as_json: bool) -> None:
         emit_json({"count": len(letters), "reasons": reasons, "letters": rows})
         return
     counts = ", ".join(f"{count:,} {reason}" for reason, count in sorted(reasons.items()))
-    title = f"{len(letters):,} dead letter{'s' * (len(letters) != 1)}: {counts}"
+    title = f"{counted(len(letters), 'dead letter')}: {counts}"
     table = Table(title=title.removesuffix(": "), title_justify="left")
     for name in ("id", "origin", "reason", "bytes", "detail"):
         table.add_column(name, overflow="fold")
@@ -120,8 +121,7 @@ def replay(
     else:
         console.print(f"{result['replayed']:,} changes replayed")
         if superseded := result.get("superseded"):
-            more = ", ..." * (len(superseded) > _SUPERSEDED_SHOWN)
-            names = ", ".join(superseded[:_SUPERSEDED_SHOWN]) + more
+            names = shown_names(superseded, _SUPERSEDED_SHOWN)
             console.print(f"{len(superseded):,} superseded by later writes of their keys: {names}")
         for name, text in result["refused"].items():
             console.print(styled(f"{name}:", "red"), visible(text))

@@ -6,6 +6,7 @@ from typing import Any
 
 from dwcp.cli.output import console
 from schemas.partitioning import key_space_of
+from schemas.wording import counted
 from streams import topics
 
 Json = dict[str, Any]
@@ -36,7 +37,7 @@ def print_remains(report: Json) -> None:
     for row in report["stored_keys"]:
         console.print(
             f"encryption keys still in {row['region']}: {row['topic']}, "
-            f"{row['records']:,} record(s) that a master key opens"
+            f"{counted(row['records'], 'record')} that a master key opens"
         )
         _print_expiry(row)
     for row in report["unsearched_keys"]:
@@ -44,7 +45,7 @@ def print_remains(report: Json) -> None:
     for row in report["readable"]:
         console.print(
             f"still readable in {row['region']}: {row['topic']} partition {row['partition']}, "
-            f"{row['records']:,} record(s) up to offset {row['last_offset']}",
+            f"{counted(row['records'], 'record')} up to offset {row['last_offset']}",
             style="red",
         )
         _print_expiry(row)

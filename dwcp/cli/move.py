@@ -1,7 +1,6 @@
 """`dwcp move`: an image or a running guest to another region."""
 
 import asyncio
-from datetime import timedelta
 from typing import Any
 
 import click
@@ -17,6 +16,7 @@ from dwcp.cli.client import asks_node
 from dwcp.cli.literal import visible
 from dwcp.cli.output import console, emit_json, progress_console
 from dwcp.client.http import NodeAccess
+from schemas.wording import duration
 
 
 @click.command(
@@ -72,7 +72,7 @@ def move(path: str, url: str, access: NodeAccess, *, as_json: bool, **fields: An
             text = f"{path}: {found['reason'] or phase or found['state']}"
             total = found["size_bytes"] or None
             seconds = found["remaining_s"]
-            left = "" if seconds is None else f"{timedelta(seconds=round(seconds))} left"
+            left = "" if seconds is None else f"{duration(seconds)} left"
             progress.update(
                 bar,
                 description=visible(text),
@@ -97,8 +97,8 @@ def _result(move: dict[str, Any]) -> str:
         verdict = f"{move['path']} can move to {move['to']}: about {size}. Nothing was changed."
         if move["transfer_s"] is None:
             return verdict
-        duration = timedelta(seconds=round(move["transfer_s"]))
-        return f"{verdict}\nThe link needs about {duration} for that, before any savings."
+        needed = duration(move["transfer_s"])
+        return f"{verdict}\nThe link needs about {needed} for that, before any savings."
     lines = [
         (
             f"{move['target_path'] or move['path']} is in {move['to']}: {size} in "

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Sequence
-from datetime import timedelta
 from typing import Any, Final
 
 import click
@@ -15,6 +14,7 @@ from dwcp.cli.literal import styled, visible
 from dwcp.cli.output import FAILED, check_option, console, emit_json, report_silent
 from dwcp.client.http import NodeAccess, get_json, post_json
 from schemas.errors import NodeError
+from schemas.wording import duration
 from streams.move import status
 from streams.move.status import Move
 
@@ -122,7 +122,7 @@ def show_moves(rows: Sequence[Move]) -> None:
             styled(f"{state} ({detail})" if detail else state, colour),
             f"{decimal(move['done_bytes'])} of {decimal(move['size_bytes'])}",
             decimal(move["sent_bytes"]),
-            str(timedelta(seconds=round(left_s))) if left_s else "-",
+            duration(left_s) if left_s else "-",
         )
     console.print(table)
     for move in rows:

@@ -25,6 +25,7 @@ from dwcp.cli.output import (
 from dwcp.client.http import NodeAccess, get_from_all
 from dwcp.client.shared_tables import change_table, check_may_read, left_out_rows, until_loaded
 from schemas.errors import NodeError
+from schemas.wording import counted
 from streams.state.tables.declarations import Envelope
 from streams.state.tables.overview import TableRow, TableState, obstacles
 
@@ -263,7 +264,7 @@ def _has_failed(row: TableRow) -> bool:
 
 def _show_loaded(row: TableRow, shown_warnings: Collection[str]) -> None:
     if row["rows"] is not None:
-        console.print(f"{row['rows']:,} row{'s' * (row['rows'] != 1)} published")
+        console.print(f"{counted(row['rows'], 'row')} published")
     if count := row["dead_letters"]:
         text = "1 record became a dead letter" if count == 1 else None
         text = text or f"{count:,} records became dead letters"
@@ -280,7 +281,7 @@ def _show_skipped(row: Mapping[str, Any], subject: str = "") -> None:
     if row["open_letters"] and row["letter_cause"]:
         console.print(f"{subject}in a dead letter, {row['letter_cause']}", style="red")
     if count := row["echoes"]:
-        records = f"{count:,} record{'s' * (count != 1)}"
+        records = counted(count, "record")
         console.print(
             f"{subject}{records} skipped as copied from {row['output']}: "
             "to load such a record, produce it without its headers",

@@ -13,6 +13,7 @@ from rich.table import Table
 from rich.text import Text
 
 from dwcp.demo.result import DemoResult, DemoSnapshot, LinkResult, RegionSnapshot
+from schemas.wording import duration, shown_names
 
 _STATE_STYLES = {"up": "green", "cut": "bold yellow", "down": "bold red"}
 _UNITS = ("B", "kB", "MB", "GB", "TB")
@@ -28,15 +29,6 @@ def human_bytes(count: float) -> str:
         count, unit = count / _KILO, larger
     has_tenths = unit != "B" and round(count, 1) < 100  # noqa: PLR2004 - three digits suffice
     return f"{count:,.1f} {unit}" if has_tenths else f"{count:,.0f} {unit}"
-
-
-def human_seconds(seconds: float) -> str:
-    """Write a duration: `45 ms`, `2.4 s`, `3 min 05 s`."""
-    if seconds < 1:
-        return f"{seconds * 1000:.0f} ms"
-    if seconds < 100:  # noqa: PLR2004 - beyond that tenths do not matter
-        return f"{seconds:.1f} s"
-    return f"{int(seconds) // 60} min {int(seconds) % 60:02d} s"
 
 
 def human_ratio(ratio: float) -> str:
@@ -86,7 +78,7 @@ def _progress(snapshot: DemoSnapshot) -> RenderableType:
         pulse=not total,
         animation_time=snapshot.elapsed_s,  # from the snapshot, so that the same one looks the same
     )
-    elapsed = Text(f"{count}, {human_seconds(snapshot.elapsed_s)}")
+    elapsed = Text(f"{count}, {duration(snapshot.elapsed_s)}")
     grid.add_row(Text(snapshot.phase, style="bold cyan"), bar, elapsed)
     return grid
 
@@ -113,9 +105,8 @@ def _lag(region: RegionSnapshot) -> Text:
     behind = sorted(((count, origin) for origin, count in lags if count), reverse=True)
     if not behind:
         return Text("nothing", style="dim")
-    named = [f"{origin}:{count:,}" for count, origin in behind[:_ORIGIN_COUNT_MAX]]
-    more = len(behind) - len(named)
-    return Text(", ".join(named) + (f", {more} more" if more else ""), style="yellow")
+    named = [f"{origin}:{count:,}" for count, origin in behind]
+    return Text(shown_names(named, _ORIGIN_COUNT_MAX), style="yellow")
 
 
 def _link_table(links: Iterable[LinkResult]) -> Table:
@@ -149,19 +140,19 @@ def _summary(result: DemoResult) -> RenderableType:
             "sustained"
         ),
         "visible elsewhere": (
-            f"p50 {human_seconds(result.visible_ms_p50 / 1000)}, p99 "
-            f"{human_seconds(result.visible_ms_p99 / 1000)}"
+            f"p50 {duration(result.visible_ms_p50 / 1000)}, p99 "
+            f"{duration(result.visible_ms_p99 / 1000)}"
         ),
-        "all equal": f"{human_seconds(result.converge_s)} after the last write or healing",
-        "run": f"{human_seconds(result.seconds)}, {result.memory_mib:,.0f} MiB of memory at most",
+        "all equal": f"{duration(result.converge_s)} after the last write or healing",
+        "run": f"{duration(result.seconds)}, {result.memory_mib:,.0f} MiB of memory at most",
         "broker": result.broker,
     }
     if not result.converged:
         del rows["all equal"]
     if result.cut_s:
         healed_s = result.heal_to_equal_s
-        then = "never caught up" if healed_s is None else f"caught up in {human_seconds(healed_s)}"
-        rows["one region cut off"] = f"for {human_seconds(result.cut_s)}, {then} after healing"
+        then = "never caught up" if healed_s is None else f"caught up in {duration(healed_s)}"
+        rows["one region cut off"] = f"for {duration(result.cut_s)}, {then} after healing"
     styles = {"lost, duplicate": "bold red"} if result.lost or result.duplicates else {}
     return _grid((name, Text(value, style=styles.get(name, ""))) for name, value in rows.items())
 

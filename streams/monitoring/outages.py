@@ -6,7 +6,8 @@ from typing import Final, NamedTuple, NotRequired
 
 from typing_extensions import TypedDict
 
-NAMES_SHOWN: Final = 3
+from schemas.wording import counted, duration, plural, shown_names
+
 _DAY_MS: Final = 86_400_000
 
 
@@ -100,7 +101,8 @@ def joined(outages: Sequence[Outage]) -> Outage:
 def briefing(outage: Outage, now_ms: int, *, is_alive: bool = False) -> Briefing:
     """Describe an outage. `is_alive`: the region answers at its web address."""
     region, standby = outage["region"], outage["standby"]
-    since = f"{_time(outage['since_ms'], now_ms)} ({_span(now_ms - outage['since_ms'])})"
+    silent_s = max(0, now_ms - outage["since_ms"]) // 1_000
+    since = f"{_time(outage['since_ms'], now_ms)} ({duration(silent_s)})"
     since = f"since {since}" if outage["was_heard"] else f"since this node started at {since}"
     subject = f"the Kafka of {region}" if outage["is_only_kafka"] else region
     title = (
@@ -192,19 +194,13 @@ def failback_command(home: str, standby: str) -> str:
 
 def _parts(outage: Outage) -> Iterator[str]:
     if count := outage.get("topics"):
-        yield f"{count:,} topic{'s' * (count > 1)}"
+        yield counted(count, "topic")
     if outage.get("has_groups"):
         yield "consumer groups"
     if outage.get("has_keys"):
         yield "regional keys"
     if logs := outage.get("logs"):
-        yield f"the service log{'s' * (len(logs) > 1)} {shown_names(logs)}"
-
-
-def shown_names(names: Sequence[str], count_max: int = NAMES_SHOWN) -> str:
-    """Return the first few names, and how many follow."""
-    more = f" and {len(names) - count_max:,} more" if names[count_max:] else ""
-    return ", ".join(names[:count_max]) + more
+        yield f"the service {plural(len(logs), 'log')} {shown_names(logs)}"
 
 
 def missing_texts(outage: Standby, now_ms: int) -> Iterator[str]:
@@ -217,7 +213,7 @@ def missing_texts(outage: Standby, now_ms: int) -> Iterator[str]:
             if (backlog := outage.get("backlog")) is None:
                 text += ", and any backlog of that time"
             elif backlog:
-                text += f", and {backlog:,} earlier one{'s' * (backlog > 1)}"
+                text += f", and {counted(backlog, 'earlier one')}"
             yield text
     if "state_until_ms" in outage:
         if (until_ms := outage["state_until_ms"]) is None:
@@ -230,11 +226,3 @@ def _time(at_ms: int, now_ms: int) -> str:
     is_today = at_ms // _DAY_MS == now_ms // _DAY_MS
     moment = datetime.fromtimestamp(at_ms // 1_000, UTC)
     return moment.strftime("%H:%M:%S UTC" if is_today else "%Y-%m-%d %H:%M:%S UTC")
-
-
-def _span(duration_ms: int) -> str:
-    minutes, seconds = divmod(max(0, duration_ms) // 1_000, 60)
-    hours, minutes = divmod(minutes, 60)
-    if hours:
-        return f"{hours:,} h {minutes} min"
-    return f"{minutes} min {seconds} s" if minutes else f"{seconds} s"

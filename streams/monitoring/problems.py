@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, NotRequired
 from typing_extensions import TypedDict
 
 from schemas.safe_text import without_values
+from schemas.wording import plural
 
 NODE: Final = "node"  # in place of a module
 
@@ -361,7 +362,7 @@ class Problem:
 
 def name_partitions(partitions: Collection[int]) -> str:
     """Return `partition 3`, or `partitions 0-3,7`."""
-    return f"{'partition' if len(partitions) == 1 else 'partitions'} {number_ranges(partitions)}"
+    return f"{plural(len(partitions), 'partition')} {number_ranges(partitions)}"
 
 
 def number_ranges(numbers: Collection[int]) -> str:

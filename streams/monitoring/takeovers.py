@@ -5,6 +5,7 @@ from typing import Final, NotRequired
 
 from typing_extensions import TypedDict
 
+from schemas.wording import shown_names
 from streams.monitoring.outages import (
     Briefing,
     Fact,
@@ -13,7 +14,6 @@ from streams.monitoring.outages import (
     failback_command,
     failover_command,
     not_copied_texts,
-    shown_names,
     takeover_facts,
 )
 from streams.monitoring.problems import ProblemKind, problem_id

@@ -20,7 +20,6 @@ from dwcp.demo.result import (
 from dwcp.demo.view import (
     human_bytes,
     human_ratio,
-    human_seconds,
     render_live,
     render_result,
 )
@@ -93,13 +92,7 @@ def test_bytes_are_written_for_people(count: int, text: str) -> None:
     assert human_bytes(count) == text
 
 
-def test_durations_and_ratios_are_written_for_people() -> None:
-    assert [human_seconds(s) for s in (0.045, 2.44, 99.9, 185)] == [
-        "45 ms",
-        "2.4 s",
-        "99.9 s",
-        "3 min 05 s",
-    ]
+def test_ratios_are_written_for_people() -> None:
     assert [human_ratio(ratio) for ratio in (0.0, 18.22, 1_234.5)] == ["-", "18.2x", "1,234.5x"]
 
 
@@ -171,7 +164,7 @@ def test_a_good_end_is_said_in_words() -> None:
 
     assert "all regions hold the same state" in drawn
     assert "NOT CONVERGED" not in drawn
-    assert "for 5.0 s, caught up in 1.2 s after healing" in drawn
+    assert "for 5 s, caught up in 1.2 s after healing" in drawn
 
 
 def test_a_bad_end_shows_the_first_differences_as_they_are() -> None:

@@ -4,6 +4,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
 from typing import NamedTuple, Self
 
+from schemas.wording import shown_names
+
 Versions = Mapping[int, tuple[int, int]]
 """A broker's answer to ApiVersions: the oldest and newest version of each API key."""
 
@@ -108,8 +110,7 @@ class Capabilities(NamedTuple):
         if not self.has_leader_epochs:
             yield "it has no leader epochs: a truncated log that grows again may go unnoticed"
         elif old_format_topics:
-            first, *others = old_format_topics
-            names = f"{first} and {len(others):,} more" if others else first
+            names = shown_names([*old_format_topics], 1)
             yield (
                 f"message format v0 or v1 (in {names}) has no leader epochs: a truncated log that "
                 "grows again may go unnoticed"

@@ -17,6 +17,7 @@ from dwcp.client.http import NodeAccess
 from dwcp.client.log_takeovers import LogTakeovers, TakeoverOutcome, TakeoverReport
 from dwcp.client.logs import RegionLogs, region_logs
 from schemas.errors import ConfigError
+from schemas.wording import counted
 
 _FAILURES: Final = (TakeoverOutcome.REFUSED, TakeoverOutcome.UNFINISHED)
 
@@ -122,7 +123,7 @@ def _goes_ahead(reports: list[TakeoverReport], target: str, *, may_ask: bool) ->
             _show(report)
     count = sum(report.outcome is TakeoverOutcome.POSSIBLE for report in reports)
     if count and asks:
-        logs = "1 log" if count == 1 else f"{count} logs"
+        logs = counted(count, "log")
         question = f"Promote {logs} in {target}? The old origin can then no longer append."
         terminal.confirm(question, "No log was promoted.")
     return count > 0

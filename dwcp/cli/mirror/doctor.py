@@ -14,6 +14,7 @@ from rich.table import Table
 from dwcp.cli.literal import shell_command, styled, visible
 from dwcp.cli.mirror.run import exit_if_refused, file_options
 from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
+from schemas.wording import shown_names
 
 if TYPE_CHECKING:
     from dwcp.mirrormaker.doctor import Report
@@ -162,7 +163,7 @@ def _topic_cells(row: Row) -> Sequence[str]:
     partitions = row["partitions"]
     starts = dict.fromkeys(f"by {p['start']}" if p["start"] else "unknown" for p in partitions)
     offsets = ["-" if p["continues_at"] is None else str(p["continues_at"]) for p in partitions]
-    shown = ", ".join(offsets[:OFFSETS_SHOWN]) + ", ..." * (len(offsets) > OFFSETS_SHOWN)
+    shown = shown_names(offsets, OFFSETS_SHOWN)
     start = " or ".join(starts) + f" at {shown}" * ({*offsets} != {"-"})
     counts = (_count(row[key]) for key in ("compared", "missing", "repeated", "lag"))
     return row["topic"], row["target"], *counts, start

@@ -9,7 +9,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from dwcp.cli.literal import styled, visible
 from dwcp.cli.output import console, progress_console
 from dwcp.client.failover import ManyGroups
-from streams.monitoring.outages import shown_names
+from schemas.wording import counted, shown_names
 
 NAMES_SHOWN: Final = 10  # of the groups with the same note
 NOTES_SHOWN: Final = 20  # of one kind
@@ -70,7 +70,7 @@ def show_summary(summary: Json, outcomes: Iterable[tuple[str, str]]) -> None:
 
 def _totals(summary: Json, count: int) -> Iterator[str]:
     verb = "can move" if summary["dry_run"] else "moved"
-    yield f"{count:,} group{'s' * (count != 1)} {verb} to {summary['to']}"
+    yield f"{counted(count, 'group')} {verb} to {summary['to']}"
     yield f"{len(summary['exact']):,} exact"
     yield f"{len(summary['refused']):,} refused"
     for key, words in (("already_here", "already there"), ("left_out", "left out")):

@@ -9,9 +9,9 @@ from rich.table import Table
 
 from dwcp.cli.client import access_options, urls_option
 from dwcp.cli.literal import styled, visible
-from dwcp.cli.mirror.status import duration
 from dwcp.cli.output import FAILED, console, emit_json, json_option
 from dwcp.client.http import NodeAccess, get_from_all, post_json
+from schemas.wording import duration
 from streams.mirror.model.copy_status import UP, row_key
 from streams.mirror.model.readiness_rows import (
     DirectionReadiness,

@@ -2,13 +2,13 @@
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from datetime import timedelta
 from typing import Any, Final
 
 from rich.table import Table
 
 from dwcp.cli.literal import styled, visible
 from dwcp.cli.output import console
+from schemas.wording import counted, duration, plural, shown_names
 from streams.mirror.model.group_rows import UnsyncedGroup
 from streams.mirror.model.readiness_rows import Verdict
 from streams.mirror.model.topic_rows import LeftOutTopic, TopicRow
@@ -76,9 +76,9 @@ def show_left_out(topics: Iterable[LeftOutTopic], groups: Iterable[UnsyncedGroup
         reason = f"{group['from']} to {group['to']}: {group['state']}: {group['reason']}"
         by_reason.setdefault(reason, []).append(group["group"])
     for reason, names in by_reason.items():
-        text = f"group{'s' * (len(names) > 1)} {', '.join(names[:GROUPS_SHOWN])}"
+        text = f"{plural(len(names), 'group')} {shown_names(names, GROUPS_SHOWN)}"
         if len(names) > GROUPS_SHOWN:
-            text += f" and {len(names) - GROUPS_SHOWN:,} more (--json lists all)"
+            text += " (--json lists all)"
         console.print(visible(f"{text}, {reason}"))
 
 
@@ -105,11 +105,6 @@ def _lag(row: TopicRow) -> str:
 def _catch_up(row: TopicRow) -> str:
     seconds = row["catch_up_s"]
     return duration(seconds) if seconds else row["catch_up"]
-
-
-def duration(seconds: float) -> str:
-    """Return a time span as hours, minutes and seconds."""
-    return str(timedelta(seconds=round(seconds)))
 
 
 def _offsets(row: TopicRow) -> str:
@@ -139,7 +134,7 @@ def _notes(row: TopicRow) -> Iterator[str]:
             is_some = 0 < len(numbers) < len(row["partitions"])
             yield f"{text} (partition {', '.join(numbers)})" if is_some else text
     for cause, count in hidden.items():
-        yield f"{cause}: {count:,} more partition{'s' * (count > 1)}; --json lists each one"
+        yield f"{cause}: {counted(count, 'more partition')}; --json lists each one"
     if row["stored_age_s"] is not None:
         yield f"position stored {duration(row['stored_age_s'])} ago, up to {_offsets(row)}"
     loss_s = row["retention_loss_s"]

@@ -9,9 +9,9 @@ import click
 from rich.table import Table
 
 from dwcp.cli.client import access_options, region_url, region_url_option
-from dwcp.cli.mirror.status import duration
 from dwcp.cli.output import FAILED, console, emit_json, json_option
 from dwcp.client.http import get_json
+from schemas.wording import duration
 from streams.mirror.translation.partition_offsets import parse_offsets
 
 ASKED_TOGETHER: Final = 32  # partitions; a node compares records for each

@@ -10,9 +10,10 @@ from typing import Final, Self
 
 from dwcp.client.failover import ManyGroups
 from dwcp.client.recovery.record import Record, RegionNode
-from dwcp.client.recovery.report import Outcome, PartReport, counted, listed
+from dwcp.client.recovery.report import Outcome, PartReport, listed
 from dwcp.client.stranded import DRY_RUN, Json
 from schemas.errors import NodeError
+from schemas.wording import counted
 from streams.federation.failovers import PartName, Stage
 from streams.mirror.groups.homes import Homes, matches, plain_name
 from streams.mirror.model.group_rows import GroupRow

@@ -5,9 +5,10 @@ from collections.abc import Collection
 from dwcp.client.recovery.groups import GroupMover, group_rows, note_moves, selected_names
 from dwcp.client.recovery.holdings import Holdings
 from dwcp.client.recovery.record import Record, RegionNode
-from dwcp.client.recovery.report import Advice, Outcome, PartReport, counted, listed
+from dwcp.client.recovery.report import Advice, Outcome, PartReport, listed
 from dwcp.client.recovery.topics_failback import TopicsFailback
 from dwcp.client.stranded import Json
+from schemas.wording import counted
 from streams.federation.failovers import PartName, Stage
 from streams.mirror.groups.homes import plain_name
 from streams.mirror.groups.verdict import group_obstacles

@@ -29,9 +29,10 @@ from dwcp.client.recovery.key_merge import (
 )
 from dwcp.client.recovery.record import Record, RegionNode
 from dwcp.client.recovery.region_keys import Change, change_keys, read_dump, services_keys
-from dwcp.client.recovery.report import Advice, KeyConflict, Outcome, PartReport, counted
+from dwcp.client.recovery.report import Advice, KeyConflict, Outcome, PartReport
 from dwcp.client.stranded import Json, save_lines
 from schemas.errors import NodeError
+from schemas.wording import counted
 from streams.federation.failovers import PartName, Stage
 from streams.topics import LOG
 

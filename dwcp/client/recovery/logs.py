@@ -10,10 +10,11 @@ from typing import Final
 from dwcp.client.log_takeovers import LogTakeovers, TakeoverOutcome, TakeoverReport
 from dwcp.client.logs import RegionLogs, region_logs
 from dwcp.client.recovery.record import Record, RegionNode
-from dwcp.client.recovery.report import Advice, Outcome, PartReport, counted, listed
+from dwcp.client.recovery.report import Advice, Outcome, PartReport, listed
 from dwcp.client.stranded import Json, save_lines
 from dwcp.client.stranded_entries import stranded_tails, tail_entries
 from schemas.errors import NodeError
+from schemas.wording import counted
 from streams.federation.failovers import PartName, Stage
 
 POLL_S: Final = 1.0

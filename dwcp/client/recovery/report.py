@@ -7,9 +7,9 @@ from typing import Any, Final
 from pydantic import BaseModel, Field
 
 from dwcp.client.log_takeovers import TakeoverReport
+from schemas.wording import shown_names
 from streams.federation.failovers import PartName
 from streams.mirror.cutover.report import Report as CutoverReport
-from streams.monitoring.outages import shown_names
 
 NAMES_LISTED: Final = 10
 
@@ -116,11 +116,6 @@ class RecoveryReport(BaseModel, validate_by_name=True, serialize_by_alias=True):
     def ok(self) -> bool:
         """Whether no part is refused."""
         return not self.refused
-
-
-def counted(count: int, noun: str) -> str:
-    """Return such as `1 topic` or `1,200 keys`."""
-    return f"{count:,} {noun}{'s' * (count != 1)}"
 
 
 def listed(names: Iterable[str]) -> str:

@@ -6,9 +6,10 @@ from http import HTTPStatus
 from typing import Final, Self
 
 from dwcp.client.recovery.record import Record, RegionNode
-from dwcp.client.recovery.report import Outcome, PartReport, counted, listed
+from dwcp.client.recovery.report import Outcome, PartReport, listed
 from dwcp.client.stranded import DRY_RUN, Json
 from schemas.errors import NodeError
+from schemas.wording import counted
 from streams.federation.failovers import PartName, Stage
 from streams.mirror.cutover.answers import PROMOTION, TopicPromotion
 from streams.mirror.model.copy_status import PAUSED, STOPPED

@@ -9,10 +9,11 @@ from typing import Final, NamedTuple
 from dwcp.client.cutover import Cutover
 from dwcp.client.recovery.holdings import Holdings
 from dwcp.client.recovery.record import Record, RegionNode
-from dwcp.client.recovery.report import Advice, Outcome, PartReport, counted, listed
+from dwcp.client.recovery.report import Advice, Outcome, PartReport, listed
 from dwcp.client.recovery.topics import pattern_of_all
 from dwcp.client.stranded import DRY_RUN, Json
 from schemas.errors import NodeError
+from schemas.wording import counted
 from streams.federation.failovers import PartName, Stage
 from streams.mirror.cutover.plan import ANYWAY, CHOOSE, UNDOING, Step
 from streams.mirror.rules.option import AfterFailback

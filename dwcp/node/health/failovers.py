@@ -2,10 +2,11 @@
 
 from collections.abc import Iterable, Iterator
 
+from schemas.wording import shown_names
 from streams.federation.failovers import FailoverRecord, PartName, Stage
 from streams.mirror.model.late_writes import PromotedPartition
 from streams.mirror.rules.naming import is_control
-from streams.monitoring.outages import Takeover, failback_command, failover_command, shown_names
+from streams.monitoring.outages import Takeover, failback_command, failover_command
 from streams.monitoring.problems import (
     NODE,
     Problem,

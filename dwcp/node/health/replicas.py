@@ -9,7 +9,7 @@ from typing import Final
 
 from connectors.kafka.admin.reassignment import ReplicaLayout, reassign_command
 from connectors.kafka.admin.topics import COPIES
-from streams.monitoring.outages import shown_names
+from schemas.wording import shown_names
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 
 NAMES_SHOWN: Final = 25  # all that a new region has

@@ -5,6 +5,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
+from schemas.wording import shown_names
 from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
 from streams.ownership.assignment import Member
 from streams.security.announcements import Announcement, Unreadable, files_of
@@ -96,6 +97,4 @@ def _differing(cause: str, remedy: str) -> Problem:
 
 
 def _some(items: Iterable[str | Rule]) -> str:
-    names = sorted(set(map(str, items)))
-    more = f" and {len(names) - SHOWN_MAX:,} more" if len(names) > SHOWN_MAX else ""
-    return ", ".join(names[:SHOWN_MAX]) + more
+    return shown_names(sorted(set(map(str, items))), SHOWN_MAX)

@@ -6,6 +6,7 @@ from typing import Final
 
 from pydantic import BaseModel, Field
 
+from schemas.wording import counted
 from streams.mirror.cutover.answers import TableProof, UnreplicatedRange
 from streams.mirror.cutover.commit_markers import marker_notes
 from streams.mirror.cutover.plan import ANYWAY, KEYS_MAY_RETURN, Plan, Step
@@ -209,7 +210,7 @@ def unequal_tables(choice: Choice, findings: Iterable[Finding]) -> dict[str, str
 def key_list(keys: Keys) -> str:
     """Name keys in a line of text."""
     names = ", ".join(keys.first[:KEYS_NAMED]) + ", ..." * (keys.count > KEYS_NAMED)
-    return f"{keys.count:,} key{'s' * (keys.count != 1)} ({names})"
+    return f"{counted(keys.count, 'key')} ({names})"
 
 
 def _partition(divergence: Divergence, finding: Finding) -> StrandedPartition:

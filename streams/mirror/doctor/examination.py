@@ -16,6 +16,7 @@ from connectors.log import PartitionOffsets, TopicPartition
 from connectors.timing import now_s, wall_ms
 from connectors.topic_ids import may_be_same
 from schemas.errors import LogError, LogUnavailableError
+from schemas.wording import counted
 from streams.links.io.queries import Json
 from streams.links.query_kind import QueryKind
 from streams.mirror.doctor.comparison import CopyComparison, Counts, IncomparableError
@@ -28,7 +29,6 @@ from streams.mirror.doctor.report import (
     GroupPosition,
     PartitionReport,
     Start,
-    records,
 )
 from streams.mirror.inspection.gated_queries import GatedQueries
 from streams.mirror.inspection.inspector import Inspector
@@ -302,21 +302,21 @@ class Examination:
         if comparison.doubt:
             self.report.add(Finding.UNKNOWN, f"{name}: {comparison.doubt}")
         if comparison.stranded:
-            text = f"{records(len(comparison.stranded))} from before its last reversal"
+            text = f"{counted(len(comparison.stranded), 'record')} from before its last reversal"
             self.report.notes.append(f"{name} lacks {text}, as after a failback's replay or skip")
         if row.missing:
             first = f"from source offset {comparison.missing[0].offset} on"
             self.report.add(
-                Finding.RECORDS_MISSING, f"{name} lacks {records(row.missing)}, {first}"
+                Finding.RECORDS_MISSING, f"{name} lacks {counted(row.missing, 'record')}, {first}"
             )
         if row.repeated:
             first = f"from offset {comparison.repeats[0].offset} on"
-            text = f"{name} repeats {records(row.repeated)}, {first}"
+            text = f"{name} repeats {counted(row.repeated, 'record')}, {first}"
             self.report.add(Finding.RECORDS_REPEATED, text)
         if row.foreign:
             text = (
-                f"{name} holds {records(row.foreign)} of aborted transactions or other producers, "
-                f"from offset {comparison.foreign[0].offset} on"
+                f"{name} holds {counted(row.foreign, 'record')} of aborted transactions "
+                f"or other producers, from offset {comparison.foreign[0].offset} on"
             )
             self.report.add(Cause.FOREIGN_RECORDS, text)
 

@@ -4,6 +4,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
+from schemas.wording import counted, shown_names
 from streams.mirror.doctor.comparison import Counts
 from streams.mirror.model.copy_status import total
 from streams.mirror.model.problems import Problem
@@ -98,23 +99,17 @@ class FlowReport:
         sums = {key: total(p[key] for p in partitions) for key in ("would_skip", "would_repeat")}
         self.groups.append({"group": group, **sums, "partitions": partitions})
         if skipping := [p for p in positions if p.counts.missing]:
-            count = total(p.counts.missing for p in skipping)
-            text = f"{group} would skip {records(count)} of {_places(skipping)}"
+            count = sum(p.counts.missing or 0 for p in skipping)
+            text = f"{group} would skip {counted(count, 'record')} of {_places(skipping)}"
             self.add(Finding.GROUP_WOULD_SKIP, text)
         if repeating := [p for p in positions if p.counts.repeated and not p.may_trail]:
-            count = total(p.counts.repeated for p in repeating)
-            text = f"{group} would repeat {records(count)} of {_places(repeating)}"
+            count = sum(p.counts.repeated or 0 for p in repeating)
+            text = f"{group} would repeat {counted(count, 'record')} of {_places(repeating)}"
             self.add(Finding.GROUP_WOULD_REPEAT, text)
         for doubt in sorted({p.doubt for p in positions} - {""}):
             places = _places([p for p in positions if p.doubt == doubt])
             self.add(Finding.UNKNOWN, f"group {group} in {places}: {doubt}")
 
 
-def records(count: int | None) -> str:
-    """Return a count with its noun."""
-    return "1 record" if count == 1 else f"{count:,} records"
-
-
 def _places(positions: list[GroupPosition]) -> str:
-    first, *others = positions
-    return f"{first.topic}/{first.partition}" + f" and {len(others):,} more" * bool(others)
+    return shown_names([f"{position.topic}/{position.partition}" for position in positions], 1)

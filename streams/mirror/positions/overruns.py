@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from connectors.log import TopicPartition
+from schemas.wording import plural
 from streams.mirror.model.problems import Cause, Problem
 from streams.topics import SERVICE_LOGS
 
@@ -47,9 +48,10 @@ class Loss(NamedTuple):
         if self.overruns > len(gaps):
             gaps.insert(1, "...")
         text = (
-            f"the source deleted {_counted(self.offsets, 'offset')} of "
-            f"{tp[0]}/{tp[1]} uncopied, in {_counted(self.overruns, 'overrun')}: "
-            f"{', '.join(gaps)}; `dwcp mirror resume` clears this warning"
+            f"the source deleted {self.offsets} {plural(self.offsets, 'offset')} of "
+            f"{tp[0]}/{tp[1]} uncopied, in {self.overruns} "
+            f"{plural(self.overruns, 'overrun')}: {', '.join(gaps)}; "
+            "`dwcp mirror resume` clears this warning"
         )
         return Problem(Cause.RECORDS_SKIPPED, text)
 
@@ -97,7 +99,3 @@ def is_service_log(topic: str) -> bool:
 def may_be_purged(topic: str) -> bool:
     """Tell whether a topic's owner deletes the records that nobody needs any more."""
     return is_service_log(topic) or bool(application_ids(topic))
-
-
-def _counted(count: int, noun: str) -> str:
-    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

@@ -9,6 +9,7 @@ import re
 from collections.abc import Collection, Iterable
 from typing import Final
 
+from schemas.wording import plural
 from streams.mirror.model.problems import Cause, Problem
 
 IDS_MAX: Final = 8
@@ -58,4 +59,4 @@ def lookup_advice(source: str, topic: str) -> str:
 
 def named(ids: Collection[int]) -> str:
     """Name ids in a line of text."""
-    return f"the schema id{'s' * (len(ids) > 1)} {', '.join(map(str, sorted(ids)))}"
+    return f"the schema {plural(len(ids), 'id')} {', '.join(map(str, sorted(ids)))}"

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import Final
 
+from schemas.wording import shown_names
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.rules.naming import is_control_copy
 from streams.topics import SERVICE_LOGS
@@ -20,9 +21,7 @@ def swap_hint(rows: Iterable[TopicRow], source: str, target: str) -> str:
     """Name the opposite direction if users' topics are mirrored in it; otherwise it is empty."""
     if not (names := opposite_topics(rows, source, target)):
         return ""
-    listed = ", ".join(names[:NAMES_SHOWN])
-    if len(names) > NAMES_SHOWN:
-        listed += f" and {len(names) - NAMES_SHOWN:,} more"
+    listed = shown_names(names, NAMES_SHOWN)
     return (
         f"topics are mirrored the other way, from {target} to {source} ({listed}): "
         f"did you mean --from {target} --to {source}?"
