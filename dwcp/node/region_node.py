@@ -135,7 +135,7 @@ class RegionNode:
             await stack.enter_async_context(self._app())
             for module in self._modules:
                 stack.push_async_callback(module.hand_over)
-            await self._until(stop)
+            await first_of(self._failed, stop.wait())
             for module in reversed(self._modules):
                 await module.prepare_stop()
         log.info("stopped", region=config.region)
@@ -386,6 +386,3 @@ class RegionNode:
         exit_if_out_of_memory(error)
         if not self._failed.done():
             self._failed.set_exception(error)
-
-    async def _until(self, stop: asyncio.Event) -> None:
-        await first_of(self._failed, stop.wait())
