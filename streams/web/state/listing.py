@@ -29,7 +29,7 @@ from streams.web.api.state import ListQuery
 from streams.web.server.call import Call
 from streams.web.server.forwarding import FILTERED, MET, OwnerAwayError
 from streams.web.server.lines import begin_lines, end_marker, error_line
-from streams.web.state.reading import Holders, RegionReader
+from streams.web.state.reading import CHECK_PREFIX, Holders, RegionReader
 
 _ID: Final = re.compile(rb'\{"entity": ?("(?:[^"\\]|\\.)*")')  # begins every line
 
@@ -43,7 +43,7 @@ class Listing:
         query = call.query
         # Another node would take a client's `dry_run` for a check.
         self._call = call.with_query(dry_run=None) if query.dry_run else call
-        self._is_check = call.is_forwarded and any(query.dry_run)
+        self._is_check = call.is_forwarded and any(query.dry_run) and query.prefix == CHECK_PREFIX
         self._reader = reader
         self._view = reader.view
         self._forwarder = reader.forwarder

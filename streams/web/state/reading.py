@@ -20,6 +20,7 @@ from streams.web.server.call import REGION, Call
 from streams.web.server.forwarding import PARTITIONS, Forwarder
 from streams.web.server.statuses import AnsweredError
 
+CHECK_PREFIX: Final = "\0"  # with `dry_run`, it asks a node only whether it is fresh enough
 _ANY_ETAG: Final = "*"
 _LISTED_ETAG: Final = re.compile(r'(?:W/)?"[^"]*"')
 
@@ -112,7 +113,7 @@ class RegionReader:
             PARTITIONS: ",".join(map(str, partitions)),
             "on_stale": demands.on_stale,
             "dry_run": "true",
-            "prefix": "\0",  # without it, 0.8.0 lists
+            "prefix": CHECK_PREFIX,
         }
         target = call.url.update_query(query).raw_query_string
         try:
