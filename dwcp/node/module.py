@@ -39,7 +39,7 @@ class Node:
         restrictions: What all nodes of the region keep from other regions.
         row_rules: What follows from those for the rows of tables.
         membership: All regions, their standing and their rules; for whatever guards data.
-        levels: What the other nodes and regions can read; known once all modules are loaded.
+        levels: What the other nodes and regions can read.
         fail: Told of errors that must end the node.
         rebalances: Signalled whenever the node's state partitions change.
         replication_factor: Of new topics; known before any module is loaded.

@@ -16,7 +16,6 @@ from prometheus_client import CollectorRegistry, ProcessCollector
 import dwcp
 from connectors.cluster_identity import with_identity
 from connectors.kafka.log import KafkaLog
-from connectors.retries import Retries
 from connectors.supervisor import Supervisor, in_module, running, supervised
 from connectors.timing import first_of, wait_for_event
 from dwcp.config.region import RegionConfig
@@ -246,7 +245,7 @@ class RegionNode:
         for module in self._modules:
             await module.load()
         await record_start(self._config, self._log)
-        await Retries("levels.unread").until_done(self._node.levels.catch_up)
+        await self._node.levels.load()
 
     async def _load_until(self, stop: asyncio.Event) -> None:
         """Loading may wait long for Kafka, and has nothing to hand over."""

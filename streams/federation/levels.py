@@ -1,7 +1,7 @@
 """The levels of a region's nodes, and whom a feature waits for. Pure. See `schemas.levels`."""
 
 import shlex
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from schemas.errors import UpgradeAwaitedError
@@ -60,11 +60,13 @@ class Awaited(NamedTuple):
         nodes: Of our region.
         absent: Those of `nodes` that are not in our consumer group.
         regions: Other regions.
+        unheard: Further regions, which have never told their level.
     """
 
     nodes: list[str]
     absent: list[str]
-    regions: list[str]
+    regions: Sequence[str] = ()
+    unheard: Sequence[str] = ()
 
     @property
     def text(self) -> str:
@@ -77,11 +79,14 @@ class Awaited(NamedTuple):
             parts.append(f"retire what is gone for good with `dwcp federation leave {options}`")
         if self.regions:
             parts.append(f"upgrade all nodes in {', '.join(self.regions[:NAMES_MAX])}")
+        if self.unheard:
+            parts.append(f"link with {', '.join(self.unheard[:NAMES_MAX])}, whose level is unknown")
+        if self.regions or self.unheard:
             parts.append("evict a region that is gone for good")
         return "; ".join(parts)
 
     def refuse(self, feature: Feature) -> None:
         """Raise `UpgradeAwaitedError` if anybody is awaited."""
-        if self.nodes or self.regions:
+        if any(self):
             release = RELEASES[feature.level]
             raise UpgradeAwaitedError(f"{feature.name} needs release {release}: {self.text}")

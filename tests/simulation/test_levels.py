@@ -1,12 +1,13 @@
 """A feature waits for every node that must read it, whether that runs or not."""
 
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
 from dwcp.client.http import NodeAccess, connected
 from dwcp.client.shared import ClientError, Request
-from schemas.errors import UpgradeAwaitedError
+from schemas.errors import LogUnavailableError, UpgradeAwaitedError
 from schemas.levels import LOWEST_LEVEL, OWN_LEVEL, Feature, Readers
 from streams import topics
 from streams.federation.io.levels import READ_S
@@ -179,3 +180,29 @@ async def test_status_names_whom_new_features_wait_for():
     shown = (await typed("status", new)).stdout
 
     assert "older nodes still count: upgrade old; retire what is gone" in " ".join(shown.split())
+
+
+@simulated
+async def test_a_peer_that_has_never_answered_is_waited_for_but_not_called_older():
+    world = await federate(["ab"])
+    node = await world["a"].launch().ready()
+
+    assert "link with b, whose level is unknown" in await refusal(node, OF_FEDERATION)
+    assert node.status()["level"]["remedy"] == ""
+
+
+@simulated
+async def test_an_unreadable_audit_log_keeps_the_level_low_but_delays_no_start():
+    async def refuse(*_):
+        raise LogUnavailableError("an old segment is away")
+        yield
+
+    world = await federate(["ab"])
+    with patch("streams.federation.io.levels.records_until", refuse):
+        node = await world["a"].launch().ready()
+
+        assert await header(node) == LOWEST_LEVEL
+        with pytest.raises(LogUnavailableError):
+            await node.levels.require(OF_REGION)
+    await world.sleep(READ_S)
+    assert await header(node) == OWN_LEVEL

@@ -34,6 +34,7 @@ class LevelStatus(TypedDict):
     node: int
     region: int
     federation: int
+    """A region that has never told its level counts with the lowest"""
     older_nodes: list[str]
     """Of this region, also stopped ones; at most 100"""
     older_regions: list[str]
