@@ -14,6 +14,7 @@ import aiohttp
 from ._values import DwcpError
 
 LINE_BYTES_MAX: Final = 16 << 20  # one entity is one line
+_END_HEADER: Final = "Dwcp-End-Marker"
 _MISSED_LINES_MAX: Final = 3
 # A node answers a route with one of these fields. `/*` stands for all other paths below.
 _FIELDS: Final = {
@@ -65,7 +66,7 @@ _OF_ENTITIES: Final = ("/state", "/watch")
 def checking_headers(target: str) -> dict[str, str]:
     """Ask the node to show progress, mark the end of a list, and refuse a normalised path."""
     path = target.partition("?")[0]
-    headers = {"Dwcp-End-Marker": "true", "Dwcp-Progress": "true"}
+    headers = {_END_HEADER: "true", "Dwcp-Progress": "true"}
     if "//" in unquote(path) or "/." in unquote(path):
         headers["Dwcp-Path"] = path
     return headers
@@ -115,7 +116,7 @@ async def parse_lines(
 ) -> AsyncGenerator[dict[str, Any], None]:
     """Yield the lines of a list or watch; raises `ValueError` if it is cut off or not a node's."""
     is_from_node = response.content_type == "application/x-ndjson"
-    is_whole = False
+    is_whole = _END_HEADER not in response.headers  # the audit log comes in one piece, without it
     interval_s = _progress_interval_s(response) if path == "/watch" else None
     async for raw in _RawLines(response.content, interval_s, on_bytes):
         if not raw.strip():
@@ -135,6 +136,8 @@ async def parse_lines(
         is_from_node = True
     if not is_whole:
         raise ValueError("the answer was cut off")
+    if not is_from_node:
+        raise ValueError(f"the answer is {response.content_type}, not JSON lines")
 
 
 class _RawLines:

@@ -44,6 +44,7 @@ COMMANDS = {
     "mirror readiness": '"topics": "ready"',
     f"mirror cutover payments-{{source}} --dry-run {BOTH_ENDS}": "payments-{source}",
     f"failover --dry-run {ROUTE}": "orders-{source}",
+    "audit verify": '"ok": true',
     "erase vms/{region} --dry-run": "vms/{region}",
 }
 

@@ -181,6 +181,10 @@ async def test_a_list_that_is_cut_off_fails(gateway, client, lines_kept):
     await errors_of(NodeError, listed(get_lines(gateway.url, "/state", {})))
 
 
+async def test_the_audit_log_is_whole_without_an_end_marker(gateway):
+    assert await listed(get_lines(gateway.url, "/audit", {}))
+
+
 async def test_a_watch_that_is_cut_off_fails(gateway, client):
     gateway.lines_kept = 0
 
