@@ -242,7 +242,7 @@ class Consumer(faust_consumer.Consumer):
         return {} if self.crashed else offsets
 
     async def _commit_offsets(self, offsets: Mapping[TP, int], **options: Any) -> bool:
-        """Faust gives the monitor the offsets of a failed commit too."""
+        """A commit past a marker exceeds the end that the monitor knows: lag would be negative."""
         is_committed = await super()._commit_offsets(offsets, **options)
         self.report_offsets(offsets)
         return is_committed

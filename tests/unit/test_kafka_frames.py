@@ -5,6 +5,7 @@ from io import BytesIO
 from unittest.mock import Mock
 
 import pytest
+from aiokafka.protocol.api import RequestHeader_v1, RequestHeader_v2
 
 from connectors.kafka.protocol.capabilities import Api
 from connectors.kafka.protocol.frames import FrameReceiver
@@ -44,7 +45,8 @@ async def test_an_impossible_size_is_a_connection_error(size):
 @pytest.mark.parametrize("client_id", ["zürich-1", "", None])
 def test_a_request_has_the_header_that_aiokafka_would_give_it(is_flexible, client_id):
     request = Prepared(Api.Fetch, Version(13, is_flexible), [b"ab", b"c"], None)
-    header = request.build_request_header(2**31 - 1, client_id).encode()
+    kind = RequestHeader_v2 if is_flexible else RequestHeader_v1
+    header = kind(request, 2**31 - 1, client_id).encode()
 
     assert request.head(2**31 - 1, client_id) == (len(header) + 3).to_bytes(4) + header
 

@@ -1,6 +1,6 @@
 """Kafka's own quotas: how much a client may write and read each second, at each broker.
 
-aiokafka 0.14 can ask for quotas and not set them: AlterClientQuotas 0 is from the protocol guide of
+aiokafka 0.15 can ask for quotas and not set them: AlterClientQuotas 0 is from the protocol guide of
 Apache Kafka.
 """
 

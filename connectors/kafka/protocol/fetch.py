@@ -11,11 +11,11 @@ from functools import partial
 from io import SEEK_CUR, BytesIO
 from typing import Final, NamedTuple
 
-from aiokafka.protocol.types import CompactString, String, TaggedFields, UnsignedVarInt32
+from aiokafka.protocol.types import CompactString, Int32, Int64, Schema, String, UnsignedVarInt32
 
 from connectors.kafka.protocol.capabilities import Api
 from connectors.kafka.protocol.requests import CONSUMER, READ_COMMITTED
-from connectors.kafka.protocol.versioned import Decoder, Version, VersionedRequest
+from connectors.kafka.protocol.versioned import TAGS, Decoder, Version, VersionedRequest, schema
 from connectors.log import EpochOffset, TopicPartition
 from connectors.topic_ids import NO_TOPIC_ID
 
@@ -32,8 +32,9 @@ _BY_NAME_PARTITION: Final = struct.Struct(">iiqqi")
 _RESPONSE: Final = struct.Struct(">ihi")
 _RESPONSE_PARTITION: Final = struct.Struct(">ihqqq")
 _ABORTED: Final = struct.Struct(">qq")
-_DIVERGING_EPOCH: Final = struct.Struct(">iq")
-_DIVERGING_EPOCH_TAG: Final = 0
+_PARTITION_TAGS: Final = Schema(
+    tagged_fields=[(0, "diverging_epoch", schema(epoch=Int32, end_offset=Int64))]
+)
 _TEXT: Final = String("utf-8")
 _COMPACT_TEXT: Final = CompactString("utf-8")
 
@@ -175,16 +176,15 @@ def _decode_by_id(names: Mapping[str, str], data: BytesIO) -> FetchResponse:
             aborted = []
             for _ in range(_compact_length(data)):
                 aborted.append(_ABORTED.unpack(data.read(_ABORTED.size)))
-                TaggedFields.decode(data)
+                TAGS.decode(data)
             replica = _int32(data)
             records = _view(data, whole, _compact_length(data))
-            diverging = None
-            if tagged := TaggedFields.decode(data).get(_DIVERGING_EPOCH_TAG):
-                diverging = EpochOffset(*reversed(_DIVERGING_EPOCH.unpack_from(tagged)))
+            (tagged,) = _PARTITION_TAGS.decode(data)
+            diverging = None if tagged is None else EpochOffset(*reversed(tagged))
             partitions[topic, partition] = PartitionData(
                 code, high_watermark, stable, aborted, records, diverging, replica, start
             )
-        TaggedFields.decode(data)
+        TAGS.decode(data)
     return FetchResponse(throttle_time_ms, error_code, partitions, session_id)
 
 

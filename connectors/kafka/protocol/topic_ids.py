@@ -1,6 +1,6 @@
 """Metadata with topic ids, which tell a topic from an earlier one of the same name.
 
-aiokafka 0.14 has Metadata up to version 5. Leader epochs come with 7, and ids with 10.
+aiokafka 0.15 has Metadata up to version 5. Leader epochs come with 7, and ids with 10.
 """
 
 import uuid

@@ -13,11 +13,12 @@ from typing import Any, ClassVar, Final, NamedTuple
 from aiokafka import errors
 from aiokafka.protocol.api import RequestStruct
 from aiokafka.protocol.struct import Struct
-from aiokafka.protocol.types import Array, CompactArray, CompactString, Schema, String, TaggedFields
+from aiokafka.protocol.types import Array, CompactArray, CompactString, Schema, String
 
 from connectors.kafka.protocol.capabilities import Api, Versions, lack_text
 
 NEVER: Final = 1 << 15  # as a version
+TAGS: Final = Schema(tagged_fields=())  # writes none, and skips those that it reads
 _SIZE_BYTES: Final = 4
 _HEAD: Final = struct.Struct(">ihhi")  # size, API, version, correlation id
 _encoded_text: Final[Callable[[str | None], bytes]] = functools.lru_cache(String("utf-8").encode)
@@ -57,7 +58,7 @@ class Version(NamedTuple):
     @property
     def tags(self) -> Any:
         """The tagged fields at the end of a struct."""
-        return TaggedFields if self.is_flexible else _Absent({})
+        return TAGS if self.is_flexible else _Absent({})
 
     def array(self, item: Any = None, /, **fields: Any) -> Any:
         """Return an array of one type, or of structs with these fields."""
@@ -90,7 +91,7 @@ class Prepared(RequestStruct):  # type: ignore[misc] # aiokafka is untyped
         self, api: Api, version: Version, parts: Sequence[bytes | memoryview], decoder: Any
     ) -> None:
         self.API_KEY = api
-        self.API_VERSION, self.FLEXIBLE_VERSION = version
+        self.API_VERSION, self._is_flexible = version
         self.RESPONSE_TYPE = decoder
         self.parts = parts
 
@@ -100,7 +101,7 @@ class Prepared(RequestStruct):  # type: ignore[misc] # aiokafka is untyped
 
     def head(self, correlation_id: int, client_id: str | None) -> bytes:
         """Return its size and header. aiokafka's classes for that cost more than most requests."""
-        tags = b"\0" if self.FLEXIBLE_VERSION else b""
+        tags = b"\0" if self._is_flexible else b""
         rest = _encoded_text(client_id) + tags
         size = _HEAD.size - _SIZE_BYTES + len(rest) + sum(map(len, self.parts))
         return _HEAD.pack(size, self.API_KEY, self.API_VERSION, correlation_id) + rest
@@ -108,8 +109,8 @@ class Prepared(RequestStruct):  # type: ignore[misc] # aiokafka is untyped
     def parse_response_header(self, data: BytesIO) -> ResponseHeader:
         """Read the header of its response."""
         correlation_id = int.from_bytes(data.read(4), signed=True)
-        if self.FLEXIBLE_VERSION:
-            TaggedFields.decode(data)
+        if self._is_flexible:
+            TAGS.decode(data)
         return ResponseHeader(correlation_id)
 
 

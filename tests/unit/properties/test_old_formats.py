@@ -57,7 +57,8 @@ def wrapper(magic, records, packer=PACKERS[0], append_time_ms=None, base_offset=
     """As a broker stores it: it has the last offset, and in v1 the inner ones are relative."""
     base = (records[0].offset if base_offset is None else base_offset) if magic else 0
     codec, pack = packer
-    packed = pack(b"".join(message(magic, r._replace(offset=r.offset - base)) for r in records))
+    inner = b"".join(message(magic, r._replace(offset=r.offset - base)) for r in records)
+    packed = bytes(pack(inner))
     if codec == LZ4 and not magic:
         at = 14 if packed[4] & 0x08 else 6
         packed = packed[:at] + bytes([packed[at] ^ 0x98]) + packed[at + 1 :]  # Java's 82 was 1a

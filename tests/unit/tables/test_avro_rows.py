@@ -113,7 +113,6 @@ def test_a_value_that_is_no_record_is_wrapped_and_a_null_record_deletes():
     ("type_", "text", "datum"),
     [
         (MONEY, "1.5", Decimal("1.50")),
-        (MONEY, '"12345.00"', Decimal(12_345)),  # fastavro's precision counts no trailing zeros
         (MONEY, '"-999.9900"', Decimal("-999.99")),
         (logical("bytes", "decimal", precision=30, scale=20), "0.1" + "0" * 18 + "1", None),
         (MILLIS, '"1970-01-01T01:00:00.5+01:00"', 500),
@@ -129,6 +128,12 @@ def test_a_value_that_is_no_record_is_wrapped_and_a_null_record_deletes():
 def test_json_of_another_region_is_written_in_the_type(type_, text, datum):
     data = encoded(record(n=type_), {"n": datum or Decimal(text)})
     assert write_value(f'{{"n":{text}}}', avro_shape(record(n=type_))) == data
+
+
+def test_a_decimal_s_precision_counts_no_trailing_zeros():
+    """Such values may come from another region, because fastavro 1.13 writes them."""
+    data = encoded(record(n=MONEY | {"precision": 7}), {"n": Decimal(12_345)})
+    assert write_value('{"n":"12345.00"}', avro_shape(record(n=MONEY))) == data
 
 
 @pytest.mark.parametrize(
