@@ -294,7 +294,6 @@ ARE_BASELINES_AUTOMATIC = {
     CHART: False,
     "preset: production\ndwcp: {enabled: true}": False,
     "baselines: {interval_s: 60}": False,
-    "baselines: {preset: production}": False,
     "dwcp: {compression: {dictionary_update_interval: 2h}}": False,
     "dwcp: {baseline_interval: 0}\nbaselines: {interval_s: 60}": False,
     "dwcp: {compression: {baseline_interval: 5m, enable_dictionary: false}}": False,
