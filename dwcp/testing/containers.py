@@ -6,7 +6,6 @@ import contextlib
 import gc
 import os
 import socket
-import threading
 import warnings
 from typing import Any, Final
 
@@ -22,9 +21,6 @@ PING_S: Final = 5
 START_S: Final = 180.0
 _CLIENT_PORT: Final = 9092
 _POLL_S: Final = 0.25
-# The first container also starts Ryuk, testcontainers' clean-up container. Two threads would both
-# create it, under the same name.
-_LAUNCH_LOCK: Final = threading.Lock()
 
 
 def choose_backend(wanted: str | None) -> tuple[str, str]:
@@ -149,5 +145,4 @@ class ContainerBroker:
         container.with_env("CLUSTER_ID", self._cluster_id)
         for name, value in settings.items():
             container.with_env(f"KAFKA_{name}", value)
-        with _LAUNCH_LOCK:
-            container.start()
+        container.start()

@@ -3,9 +3,14 @@
 import asyncio
 import contextlib
 import itertools
-import socket
 
 from aiohttp import web
+
+
+async def _be_ryuk(reader, writer):
+    with contextlib.closing(writer):
+        await reader.readline()
+        writer.write(b"ACK\n")
 
 
 class MockEngine:
@@ -37,7 +42,8 @@ class MockEngine:
         await runner.setup()
         await web.TCPSite(runner, "127.0.0.1", 0).start()
         try:
-            with socket.create_server(("127.0.0.1", 0)) as self._ryuk:
+            async with await asyncio.start_server(_be_ryuk, "127.0.0.1", 0) as ryuk:
+                self._ryuk_port = ryuk.sockets[0].getsockname()[1]
                 yield f"tcp://127.0.0.1:{runner.addresses[0][1]}"
         finally:
             await runner.cleanup()
@@ -55,8 +61,8 @@ class MockEngine:
                 raise web.HTTPInternalServerError(text="port is already allocated")
             case ["containers", name, "json"]:
                 body = self._describe(name)
-            case ["containers", _, "logs"]:
-                body = "OutOfMemoryError"
+            case ["containers", name, "logs"]:
+                body = "Started" if "ryuk" in name else "OutOfMemoryError"
             case ["containers", name]:
                 del self.containers[name]
         return web.json_response(body)
@@ -76,5 +82,5 @@ class MockEngine:
             "Id": name,
             "Config": {"Tty": True},
             "State": {"Status": "running" if "ryuk" in name else "exited"},
-            "NetworkSettings": {"Ports": {"8080/tcp": [{"HostPort": self._ryuk.getsockname()[1]}]}},
+            "NetworkSettings": {"Ports": {"8080/tcp": [{"HostPort": self._ryuk_port}]}},
         }
