@@ -60,7 +60,7 @@ class Awaited(NamedTuple):
         nodes: Of our region.
         absent: Those of `nodes` that are not in our consumer group.
         regions: Other regions.
-        unheard: Further regions, which have never told their level.
+        unheard: Further regions, which have left, or have never told their level.
     """
 
     nodes: list[str]

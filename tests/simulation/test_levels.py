@@ -192,6 +192,26 @@ async def test_a_peer_that_has_never_answered_is_waited_for_but_not_called_older
 
 
 @simulated
+async def test_a_region_that_has_left_is_waited_for_but_not_called_older():
+    world = await federate(["ab"])
+    a, b = world
+    await world.start("a")
+    older = await start_older(b, node="b-1")
+    await world.sleep(5)
+    await typed("federation leave b", a.node)
+    await older.stop()
+    await b.launch(node="b-1").ready()
+    await world.sleep(5)
+
+    assert "link with b, whose level is unknown" in await refusal(a.node, OF_FEDERATION)
+    assert a.node.status()["level"]["remedy"] == ""
+
+    await typed("federation join b --from-file", a.node)
+    await world.sleep(60)
+    assert await refusal(a.node, OF_FEDERATION) == ""
+
+
+@simulated
 async def test_an_unreadable_audit_log_keeps_the_level_low_but_delays_no_start():
     async def refuse(*_):
         raise LogUnavailableError("an old segment is away")

@@ -14,6 +14,7 @@ from schemas.errors import LogError
 from schemas.levels import LOWEST_LEVEL, OWN_LEVEL, Feature, Readers
 from streams.federation.io.membership import Membership
 from streams.federation.levels import NAMES_MAX, RETIRE, Awaited, NodeLevels
+from streams.federation.standings import Standing
 from streams.ownership.assignment import Member
 from streams.security.audit import read_act, write_act
 from streams.topics import AUDIT
@@ -117,6 +118,7 @@ class Levels:
     def _below(self, level: int) -> Awaited:
         nodes = {node for node, own in self._nodes.older.items() if own < level}
         regions = {region for region, own in self._membership.levels().items() if own < level}
-        unheard = regions - self._membership.directory.entries.keys()
+        left = self._membership.with_standing(Standing.LEFT)  # no link tells of their upgrades
+        unheard = regions - (self._membership.directory.entries.keys() - left)
         absent = nodes & self._nodes.absent
         return Awaited(sorted(nodes), sorted(absent), sorted(regions - unheard), sorted(unheard))
