@@ -20,7 +20,7 @@ def node():
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
-            self.answer({"peers": []})
+            self.answer({"peers": [], "regions": []})
 
         def do_POST(self):
             self.rfile.read(int(self.headers["Content-Length"]))
