@@ -70,19 +70,19 @@ class Awaited(NamedTuple):
 
     @property
     def text(self) -> str:
-        """Whom to upgrade, and what to do about those that are gone."""
+        """Whom to upgrade, and what to do about nodes that are gone."""
         parts = []
         if self.nodes:
             parts.append(f"upgrade {', '.join(self.nodes[:NAMES_MAX])}")
         if self.absent:
             options = " ".join(f"--node {shlex.quote(node)}" for node in self.absent[:NAMES_MAX])
-            parts.append(f"retire what is gone for good with `dwcp federation leave {options}`")
+            parts.append(f"retire what is gone for good: `dwcp federation leave {options}` here")
         if self.regions:
-            parts.append(f"upgrade all nodes in {', '.join(self.regions[:NAMES_MAX])}")
+            parts.append(
+                f"upgrade or retire the older nodes of {', '.join(self.regions[:NAMES_MAX])}"
+            )
         if self.unheard:
             parts.append(f"link with {', '.join(self.unheard[:NAMES_MAX])}, whose level is unknown")
-        if self.regions or self.unheard:
-            parts.append("evict a region that is gone for good")
         return "; ".join(parts)
 
     def refuse(self, feature: Feature) -> None:

@@ -68,7 +68,7 @@ async def test_an_older_node_holds_its_region_and_the_federation_until_its_upgra
     assert await header(new) == LOWEST_LEVEL
     assert levels(c.node) == (OWN_LEVEL, LOWEST_LEVEL)
     assert await refusal(c.node, OF_REGION) == ""
-    assert "upgrade all nodes in a;" in await refusal(c.node, OF_FEDERATION)
+    assert "older nodes of a" in await refusal(c.node, OF_FEDERATION)
     assert new.status()["health"] == "ok"
 
     await older.stop()
@@ -134,7 +134,7 @@ async def test_an_absent_region_counts_until_it_is_evicted():
     await a.stop()
     await a.launch().ready()
 
-    assert "upgrade all nodes in b;" in await refusal(a.node, OF_FEDERATION)
+    assert "older nodes of b" in await refusal(a.node, OF_FEDERATION)
 
     await a.node.post("/federation/evict", {"region": "b"})
     await world.sleep(5)
@@ -151,7 +151,7 @@ async def test_a_link_shows_a_rollback_that_the_directory_does_not():
     node.membership.note_answer("b", LOWEST_LEVEL)
 
     assert node.membership.directory.entries["b"].level == OWN_LEVEL
-    assert "upgrade all nodes in b;" in await refusal(node, OF_FEDERATION)
+    assert "older nodes of b" in await refusal(node, OF_FEDERATION)
 
 
 @simulated
