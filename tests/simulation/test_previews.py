@@ -586,3 +586,13 @@ async def test_a_verdict_waits_for_one_request_of_dead_letters(sites, monkeypatc
 
     assert [call.args[0] for call in append.await_args_list] == [topics.DEADLETTER]
     assert len(await ams.reasons()) == 20
+
+
+def test_a_range_that_repeats_held_records_is_shipped_without_them():
+    records = [LogRecord(offset, 0, None, b"{}", ()) for offset in range(4)]
+    queue = ReviewQueue(0)
+    queue.add(RecordRange(0, 0, 3, records[:3]))
+    queue.add(RecordRange(0, 1, 4, records[1:]))
+    queue.note_reviewed(Reviewed(4, 0))
+
+    assert queue.take() == RecordRange(0, 0, 4, records)

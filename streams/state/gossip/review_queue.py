@@ -85,11 +85,14 @@ class ReviewQueue:
 
     def hold(self, part: RecordRange) -> None:
         """Append a range to `held`, such as the first of `dropped` when it was read again."""
-        self._held_bytes += _size_bytes(part.records)
-        if not self.is_empty:
-            records = [*self.held.records, *part.records]
-            part = part._replace(from_offset=self.held.from_offset, records=records)
-        self.held = part
+        if self.is_empty:
+            self.held, self._held_bytes = part, _size_bytes(part.records)
+            return
+        # A peer drops what it has stored already, but not what one range repeats.
+        new = [record for record in part.records if record.offset >= self.held.to_offset]
+        self._held_bytes += _size_bytes(new)
+        to_offset = max(self.held.to_offset, part.to_offset)
+        self.held = self.held._replace(to_offset=to_offset, records=[*self.held.records, *new])
 
     def note_reviewed(self, reviewed: Reviewed | None) -> None:
         """Take the owner's word; None if it has applied no switch to merge rules 2."""
