@@ -39,6 +39,8 @@ __all__ = ["loopback"]  # the fixture
 WAIT_S = 10.0
 OTHERS = {0, 2, 3}
 
+IN_1 = [name for name in (f"s{n}" for n in range(200)) if partition_of(name, 4) == 1]
+
 
 class Troubled(AssignedRegion):
     """Its trouble is in partition 1."""
@@ -56,7 +58,7 @@ class Troubled(AssignedRegion):
     async def append(self, count: int, *, is_folded: bool = True) -> None:
         """Append to partition 1 of both topics, and fold."""
         for n in range(count):
-            offset = self.cluster.append(topics.STATE, 1, NewRecord(None, event(put(f"s{n}"))))
+            offset = self.cluster.append(topics.STATE, 1, NewRecord(None, event(put(IN_1[n]))))
             headers = origin_headers(Origin("iad", 1, offset))
             value = event(put(f"r{n}", origin_region="iad"))
             self.cluster.append(topics.REPLICA, 1, NewRecord(None, value, headers))
