@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from schemas.errors import UpgradeAwaitedError
 from schemas.levels import OWN_LEVEL, RELEASES, UNANNOUNCED_LEVEL, Feature
+from schemas.wording import shown_names
 from streams.ownership.assignment import Member
 
 START: Final = "start"
@@ -73,16 +74,16 @@ class Awaited(NamedTuple):
         """Whom to upgrade, and what to do about nodes that are gone."""
         parts = []
         if self.nodes:
-            parts.append(f"upgrade {', '.join(self.nodes[:NAMES_MAX])}")
+            parts.append(f"upgrade {shown_names(self.nodes, NAMES_MAX)}")
         if self.absent:
             options = " ".join(f"--node {shlex.quote(node)}" for node in self.absent[:NAMES_MAX])
             parts.append(f"retire what is gone for good: `dwcp federation leave {options}` here")
         if self.regions:
-            parts.append(
-                f"upgrade or retire the older nodes of {', '.join(self.regions[:NAMES_MAX])}"
-            )
+            regions = shown_names(self.regions, NAMES_MAX)
+            parts.append(f"upgrade or retire the older nodes of {regions}")
         if self.unheard:
-            parts.append(f"link with {', '.join(self.unheard[:NAMES_MAX])}, whose level is unknown")
+            unheard = shown_names(self.unheard, NAMES_MAX)
+            parts.append(f"link with {unheard}, whose level is unknown")
         return "; ".join(parts)
 
     def refuse(self, feature: Feature) -> None:
