@@ -1,7 +1,9 @@
 """Network addresses as text. An IPv6 host has brackets beside a port, and none on its own."""
 
+import ipaddress
 import re
 from typing import Final
+from urllib.parse import urlsplit
 
 ALL_HOSTS: Final = "*"
 """A host to listen on: all addresses of the machine, both IPv4 and IPv6."""
@@ -11,6 +13,30 @@ _BARE_IPV6_URL: Final = re.compile(r"\w+://[0-9a-fA-F]*:[0-9a-fA-F]*:")
 def lacks_brackets(url: str) -> bool:
     """Tell whether a URL's host is an IPv6 address that cannot be told from its port."""
     return _BARE_IPV6_URL.match(url) is not None
+
+
+def is_loopback(host: str) -> bool:
+    """Tell whether a host is this machine's loopback, without looking a name up."""
+    if host == "localhost":
+        return True
+    try:
+        return ipaddress.ip_address(host.removeprefix("::ffff:")).is_loopback
+    except ValueError:
+        return False
+
+
+def is_plain_remote(url: str) -> bool:
+    """Tell whether requests to a URL may cross a network unencrypted.
+
+    Example:
+        >>> is_plain_remote("http://10.0.0.1:6066"), is_plain_remote("http://[::1]:6066")
+        (True, False)
+    """
+    try:
+        parts = urlsplit(url)
+    except ValueError:  # it reaches nothing
+        return False
+    return parts.scheme == "http" and not is_loopback(parts.hostname or "")
 
 
 def bare_host(host: str) -> str:

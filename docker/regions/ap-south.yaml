@@ -11,5 +11,6 @@ link:
   tls: {ca: /certs/ca.pem, cert: /certs/ap-south.pem, key: /certs/ap-south.key}
 web:
   bind: 0.0.0.0
+  plain: true # tokens travel unencrypted, but not off this machine: elsewhere, set `tls` instead
   read_token: {env: DWCP_READ_TOKEN}
   write_token: {env: DWCP_WRITE_TOKEN}

@@ -1,6 +1,5 @@
 """Sections of the configuration about getting in: files, secrets, rights."""
 
-import ipaddress
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping
@@ -11,7 +10,7 @@ from pydantic import BaseModel, ConfigDict, Field, field_validator
 
 from connectors.embedded.host import LOOPBACK
 from dwcp.inputs.files import read_text
-from schemas.addresses import bare_host, lacks_brackets
+from schemas.addresses import bare_host, is_loopback, is_plain_remote, lacks_brackets
 from schemas.errors import ConfigError
 
 TOKEN_CHARACTERS_MIN = 16
@@ -163,6 +162,10 @@ class WebConfig(Section):
     )
     demo: str = Field("", description="set by a demo: the console can then cause its faults")
     tls: WebTlsConfig = WebTlsConfig()
+    plain: bool = Field(
+        default=False,
+        description="true: tokens and data may cross a trusted network unencrypted",
+    )
     read_token: SecretConfig = Field(SecretConfig(), description="bearer token for reads")
     write_token: SecretConfig = Field(SecretConfig(), description="bearer token for writes")
     write_token_reads: bool = Field(
@@ -197,35 +200,52 @@ class WebConfig(Section):
         return value
 
     @property
+    def has_tokens(self) -> bool:
+        """Whether any bearer token is configured."""
+        return self.read_token.is_given or self.write_token.is_given
+
+    @property
     def has_rights(self) -> bool:
         """Whether somebody has to show something."""
-        return any((self.read_token.is_given, self.write_token.is_given, self.tls.ca))
+        return self.has_tokens or self.tls.ca is not None
 
     @property
     def is_local(self) -> bool:
         """Whether only this machine reaches it."""
-        if self.bind == "localhost":
-            return True
-        try:
-            return ipaddress.ip_address(self.bind).is_loopback
-        except ValueError:
-            return False
+        return is_loopback(self.bind)
+
+    @property
+    def _urls(self) -> dict[str, str]:
+        """The URLs to which nodes send their tokens, by setting."""
+        urls = {f"web.regions.{region}": url for region, url in self.regions.items()}
+        return {"web.advertise": self.advertise} | urls
 
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""
         if not self.is_local and not self.has_rights:
             remedy = (
-                "anybody could read and write: give web.read_token and web.write_token, or "
-                f"web.tls with ca, or bind {LOOPBACK}"
+                "anybody could read and write: give web.tls with web.read_token and "
+                f"web.write_token, or with ca, or bind {LOOPBACK}"
             )
             yield ConfigError("web.bind", self.bind, remedy)
+        if self.has_tokens and not self.plain:
+            yield from self._plain_problems()
+
+    def _plain_problems(self) -> Iterator[ConfigError]:
+        danger = "tokens would cross the network in clear text"
+        choice = "or set `web.plain: true` on a trusted network"
+        if not self.is_local and self.tls.cert is None:
+            remedy = f"{danger}: give cert and key (`dwcp certs issue --host`), {choice}"
+            yield ConfigError("web.tls", None, remedy)
+        for name, url in self._urls.items():
+            if is_plain_remote(url):
+                yield ConfigError(name, url, f"{danger}: write https://, {choice}")
 
     def warnings(self) -> Iterator[str]:
         """See `Section`."""
-        urls = {f"regions.{region}": url for region, url in self.regions.items()}
-        for name, url in ({"advertise": self.advertise} | urls).items():
+        for name, url in self._urls.items():
             if lacks_brackets(url):
-                yield f"web.{name}: {url!r} reaches nothing: write an IPv6 address in brackets"
+                yield f"{name}: {url!r} reaches nothing: write an IPv6 address in brackets"
 
     def token(self, right: Literal["read", "write"]) -> str | None:
         """Return the token of a right, None when there is none.

@@ -98,8 +98,6 @@ def web_guard(config: RegionConfig, credentials: WebCredentials) -> Guard:
     """Return what guards the web server."""
     web = config.web
     tokens, tls = credentials
-    if not web.is_local and web.tls.cert is None:
-        log.warning("web.PLAIN", bind=web.bind, text="tokens and state travel unencrypted: web.tls")
     small_writes_max = None if "writes_max" in web.model_fields_set else SMALL_WRITES_MAX
     context = None if tls is None else lambda: tls.get().context
     access = AccessSettings(

@@ -13,7 +13,7 @@ from tests.harness.chart import REGION_VALUES, config_secret, helm, render
 from tests.harness.repository import ROOT
 
 FILE = "clusters = A, B\r\nA->B.topics = {{ x }}\\.é.*\nA.ssl.key.password = hunter2\n"
-MIRROR = {"mirrorMaker": {"file": FILE, "target": "B"}}
+MIRROR = {"mirrorMaker": {"file": FILE, "target": "B"}, "config": {"web": {"plain": True}}}
 EVERYTHING = MIRROR | {
     "replicas": 3,
     "config": {"web": {"port": 8443, "tls": {"cert": "web.pem", "key": "web.key"}}},
@@ -149,19 +149,20 @@ def test_a_broken_pod_may_be_evicted_where_kubernetes_knows_that(kubernetes, pol
     assert budget["spec"].get("unhealthyPodEvictionPolicy") == policy
 
 
-@pytest.mark.parametrize(
-    ("sections", "features"),
-    [
-        ({"consensus": {"local": None}, "move": None}, []),
-        ({"consensus": {"local": {"listen": "127.0.0.1:7500"}}}, ["consensus.local"]),
-        ({"move": {"folder": "/data/images"}}, ["move.folder"]),
-    ],
-)
-def test_features_that_need_a_disk_get_a_warning(sections, features):
-    done = helm("install", "dr", "--dry-run=client", values=with_config(**sections))
+def test_empty_sections_need_no_disk():
+    assert render(with_config(consensus={"local": None}, move=None))
 
-    assert done.returncode == 0, done.stderr
-    assert re.findall(r"Warning: `(.+?)`", done.stdout) == features
+
+def test_the_guides_values_let_the_links_certificate_serve_http(tmp_path):
+    (block,) = re.findall(
+        r"```yaml\n(.*?)```", (ROOT / "docs/kubernetes.md").read_text(), re.DOTALL
+    )
+    values = with_config(**yaml.safe_load(block)["config"])
+
+    config = parse_config(started_config(values, tmp_path))
+
+    assert dict(config.web.tls) == dict(config.link.tls)
+    assert not config.web.plain
 
 
 def test_pods_listen_on_both_families_unless_the_values_say_otherwise(tmp_path):
@@ -174,7 +175,7 @@ def test_pods_listen_on_both_families_unless_the_values_say_otherwise(tmp_path):
         return config.web.bind, config.link.listen, url.removeprefix("http://")
 
     assert addresses() == ("*", "*:7400", "127.0.0.1:6066")
-    only_ipv6 = {"web": {"bind": "::"}, "link": {"listen": "[::]:7400"}}
+    only_ipv6 = {"web": {"bind": "::", "plain": True}, "link": {"listen": "[::]:7400"}}
     assert addresses(**only_ipv6) == ("::", "[::]:7400", "[::1]:6066")
 
 
@@ -192,7 +193,7 @@ def test_services_take_the_clusters_family_unless_links_are_to_have_both(link):
     "change",
     [
         {"mirrorMaker": {"file": FILE + "groups = g", "target": "B"}},
-        {"config": {"kafka": {"client": {"password": "hunter2"}}}},
+        {"config": MIRROR["config"] | {"kafka": {"client": {"password": "hunter2"}}}},
     ],
 )
 def test_changed_files_get_a_new_secret_which_only_new_pods_mount(change):
@@ -227,6 +228,10 @@ def test_prometheus_gets_all_alerts_and_the_job_that_they_select():
         ({"mirrorMaker": {"file": FILE}}, "one target cluster"),
         ({"mirrorMaker": {"file": FILE, "target": "A,B"}}, "one target cluster"),
         (MIRROR | {"config": {"node": "same"}}, "in every pod"),
+        (MIRROR | {"config": {}}, "config.web.plain=true"),
+        (with_config(web={"plain": False}), "config.web.plain=true"),
+        (with_config(consensus={"local": {"listen": "127.0.0.1:7500"}}), "consensus.local keeps"),
+        (with_config(move={"folder": "/data/images"}), "move.folder holds"),
         (MIRROR | {"alerts": {"enable": True}}, "not allowed"),
         (REGION_VALUES | {"link": {}}, "link.secret"),
         (MIRROR | {"podLabels": {"app.kubernetes.io/name": "x"}}, "selects its pods by that label"),

@@ -361,13 +361,43 @@ def test_loopback_needs_no_rights(bind: str) -> None:
 @pytest.mark.parametrize(
     "rights",
     [
-        {"read_token": {"env": "T"}},
-        {"write_token": {"file": "t"}},
+        {"read_token": {"env": "T"}, "plain": True},
+        {"write_token": {"file": "t"}, "tls": {"cert": "c", "key": "k"}},
         {"tls": {"ca": "a", "cert": "c", "key": "k"}},
     ],
 )
 def test_elsewhere_some_right_is_enough_to_start(rights: Json) -> None:
     assert parse_config(with_fields(web={"bind": "10.0.0.1", **rights})).web.has_rights
+
+
+@pytest.mark.parametrize("token", ["read_token", "write_token"])
+@pytest.mark.parametrize(
+    ("web", "field"),
+    [
+        ({"bind": "*"}, "web.tls"),
+        ({"bind": "::"}, "web.tls"),
+        ({"bind": "node.example.com"}, "web.tls"),
+        ({"advertise": "http://10.0.0.1:80"}, "web.advertise"),
+        ({"regions": {"us": "HTTP://us"}, "tls": {"cert": "c", "key": "k"}}, "web.regions.us"),
+    ],
+)
+def test_tokens_cross_a_network_in_clear_text_only_by_choice(
+    token: str, web: Json, field: str
+) -> None:
+    web = web | {token: {"env": "T"}}
+
+    with pytest.raises(ConfigError, match=r"web\.plain: true") as caught:
+        parse_config(with_fields(web=web))
+
+    assert caught.value.field == field
+    assert parse_config(with_fields(web=web | {"plain": True})).web.plain
+
+
+@pytest.mark.parametrize("url", ["http://localhost:1", "http://[::1]:1", "https://us.example.com"])
+def test_tokens_need_no_choice_on_loopback_or_with_tls(url: str) -> None:
+    web = {"write_token": {"env": "T"}, "advertise": url, "regions": {"us": url}}
+
+    assert not parse_config(with_fields(web=web)).web.plain
 
 
 def test_a_token_comes_from_the_environment_or_a_file(

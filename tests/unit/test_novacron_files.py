@@ -75,7 +75,7 @@ dwcp:
 TOKENS = "web: {read_token: {env: READ}, write_token: {env: WRITE}}\n"
 ENCRYPTION = "encryption: {keys: keys.json, key_spaces: [vms]}\n"
 PLAIN = "link: {plain: true}"
-REMOTE = "web: {bind: 192.0.2.1, write_token: {env: WRITE}}"
+REMOTE = "web: {bind: 192.0.2.1, plain: true, write_token: {env: WRITE}}"
 REMOTE_TLS = "web: {bind: 192.0.2.1, tls: {cert: a, key: b, ca: c}}"
 
 

@@ -15,6 +15,7 @@ mirrorMaker:
 
 # Node settings, on top of MirrorMaker's file if there is one. @POD@ stands for the pod's name.
 # The chart provides `node`, `data_dir`, and the addresses and tokens of `web`.
+# Required: `web.tls`, or `web.plain: true`, with which tokens cross the pods' network unencrypted.
 # ../region.yaml is an example for shared state.
 config: {}
 # Further arguments, such as --region=B=us-east.

@@ -15,7 +15,7 @@ from tests.harness.releases import PREVIOUS, VERSIONS, cached_release
 pytestmark = [pytest.mark.containers, pytest.mark.timeout(2_400)]  # with the images' builds
 
 PREVIOUS_VERSION = VERSIONS[PREVIOUS]
-TODAYS_IMAGE = f"--set=image={NODE_IMAGE}"
+TODAYS_RELEASE = (f"--set=image={NODE_IMAGE}", "--set=config.web.plain=true")
 ZONE = "topology.kubernetes.io/zone"
 HALT_S = 60  # longer than a good pod needs to start and count as available
 
@@ -107,7 +107,7 @@ def test_two_regions_link(west, east):
 
 def assert_survives_a_typing_error(west, loaded, name):
     """A container of the old pod restarts, and the broken pod's machine is drained."""
-    west.upgrade(TODAYS_IMAGE, "--set=config.state.partiton_count=12")
+    west.upgrade(*TODAYS_RELEASE, "--set=config.state.partiton_count=12")
     eventually(lambda: west.container("dwcp-1").get("restartCount", 0) > 1, "the broken pod")
 
     west.restart_container("dwcp-0")
@@ -125,7 +125,7 @@ def test_a_mistyped_upgrade_returns_to_the_last_release(west, loaded):
 
 
 def test_an_upgrade_takes_the_last_releases_values(west, loaded):
-    disturbance = loaded(f"upgrade from {PREVIOUS_VERSION}", lambda: west.upgrade(TODAYS_IMAGE))
+    disturbance = loaded(f"upgrade from {PREVIOUS_VERSION}", lambda: west.upgrade(*TODAYS_RELEASE))
 
     # Its pods stop without a pause, so the Service may still send them a connection. That is
     # refused while the pod exists, and gets no answer once it is deleted.

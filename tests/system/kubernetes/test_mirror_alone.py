@@ -39,7 +39,8 @@ def test_two_pods_copy_each_record_once_through_an_update(cluster, release, show
     source, target = clusters.a, clusters.b
     source.create("orders", 3)
     file = clusters.properties("topics = orders").read_text()
-    release.install({"mirrorMaker": {"file": file, "target": "B"}})
+    config = {"web": {"plain": True}}
+    release.install({"mirrorMaker": {"file": file, "target": "B"}, "config": config})
     release.wait_until_updated()
     eventually(lambda: release.succeeds("dwcp", "mirror", "status", "--check"), "the mirror")
 

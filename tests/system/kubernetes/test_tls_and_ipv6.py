@@ -45,6 +45,7 @@ def test_an_update_is_harmless(cluster, release, show, tmp_path):
     (bootstrap,) = start_kafkas(cluster, f"kafka-{release.namespace}")
     state = REGION_VALUES["config"]["state"]
     values = {"config": {"region": "eu-west", "kafka": {"bootstrap": bootstrap}, "state": state}}
+    values["config"]["web"] = {"plain": True}
     context = serve_tls(release, values, tmp_path) if release.scheme == "https" else None
     release.install(values)
     release.wait_until_updated()

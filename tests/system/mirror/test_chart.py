@@ -38,7 +38,7 @@ def test_two_pods_share_a_mirrormaker_file(two_clusters, tmp_path):
     }
     pods = []
     for index in range(2):  # they share loopback, so their ports differ
-        manifests = render(values | {"config": {"web": {"port": free_port()}}})
+        manifests = render(values | {"config": {"web": {"port": free_port(), "plain": True}}})
         pods.append(Pod(manifests, index, tmp_path, secrets))
     first, second = pods
 
@@ -80,7 +80,7 @@ def test_the_nodes_of_two_releases_link(two_clusters, tmp_path):
             "kafka": {"bootstrap": getattr(two_clusters, region).config["bootstrap.servers"]},
             "peers": {peer: links[peer]},
             "link": {"listen": links[region]},
-            "web": {"port": free_port()},
+            "web": {"port": free_port(), "plain": True},
         }
         manifests = render(REGION_VALUES | {"config": config})
         return Pod(manifests, 0, tmp_path / region, {"dwcp-link": secret})

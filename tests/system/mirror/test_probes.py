@@ -107,7 +107,7 @@ def test_a_bad_pod_takes_no_work_and_a_restarted_one_fails_over(
         values = {
             "mirrorMaker": {"file": clusters.properties(lines).read_text(), "target": "B"},
             "secrets": ["source"],
-            "config": {"web": {"port": (port := free_port())}},
+            "config": {"web": {"port": (port := free_port()), "plain": True}},
         }
         secrets = {"source": {"ca.crt": ca.read_text()}}
         return Pod(render(values), index, tmp_path / str(port), secrets)

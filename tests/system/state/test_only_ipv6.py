@@ -72,7 +72,8 @@ def test_the_charts_pods_link_and_run_a_mirrormaker_file(request, tmp_path):
             "peers": {peer: f"[{POD_ADDRESS}]:{link_ports[peer]}"},
         }
         if region == "b":  # the pods share an address, so only one can have the default ports
-            config |= {"link": {"listen": f"*:{link_ports['b']}"}, "web": {"port": free_port()}}
+            config["link"] = {"listen": f"*:{link_ports['b']}"}
+            config["web"] = {"port": free_port(), "plain": True}
         manifests = render(REGION_VALUES | {"config": config})
         return Pod(manifests, 0, tmp_path / region, {"dwcp-link": secret}, POD_ADDRESS)
 
@@ -96,6 +97,7 @@ def test_the_charts_pods_link_and_run_a_mirrormaker_file(request, tmp_path):
         lines = f"topics = orders\nA.bootstrap.servers = ::1:{brokers['a'].port}"
         values = {"mirrorMaker": {"file": clusters.properties(lines).read_text(), "target": "B"}}
         values["config"] = {"cluster": "chart", "state": {"partition_count": 12}}
+        values["config"]["web"] = {"plain": True}
         mirror = Pod(render(values), 0, tmp_path / "mirror", {}, POD_ADDRESS)
         with mirror.running():
             mirror.run.until(mirror.is_ready, "the readiness probe")

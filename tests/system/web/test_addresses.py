@@ -19,7 +19,7 @@ TOKEN = "t" * 32
 @pytest.fixture
 def tokens(monkeypatch):
     monkeypatch.setenv("TOKEN", TOKEN)
-    return {"write_token": {"env": "TOKEN"}, "write_token_reads": True}
+    return {"write_token": {"env": "TOKEN"}, "write_token_reads": True, "plain": True}
 
 
 async def accepts(host, port):

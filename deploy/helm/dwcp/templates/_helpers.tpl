@@ -92,7 +92,7 @@ fi
 exec dwcp "$@"
 {{- end }}
 
-{{/* Values with which pods would crash, or run without doing their job. */}}
+{{/* Values with which pods would crash, lose data, or run without doing their job. */}}
 {{- define "dwcp.checkValues" -}}
 {{- $config := .Values.config }}
 {{- $mirror := .Values.mirrorMaker }}
@@ -110,6 +110,15 @@ exec dwcp "$@"
 {{- end }}
 {{- if and $config.node (not (contains "@POD@" $config.node)) }}
   {{- fail (printf "config.node is %q in every pod: leave it out, or put @POD@ in it" $config.node) }}
+{{- end }}
+{{- if (($config.consensus).local).listen }}
+  {{- fail "config.consensus.local keeps its keys on a disk, and the pods lose theirs: use the scope `regional`, or run these nodes outside Kubernetes" }}
+{{- end }}
+{{- if ($config.move).folder }}
+  {{- fail "config.move.folder holds VMs' images, and the pods lose their disks: run the nodes that move VMs on the VMs' hosts" }}
+{{- end }}
+{{- if not (or (($config.web).tls).cert ($config.web).plain) }}
+  {{- fail "tokens would cross the pods' network in clear text: set config.web.tls, or config.web.plain=true if you trust that network" }}
 {{- end }}
 {{- range $field := list "commonLabels" "podLabels" }}
   {{- range $name, $value := get $.Values $field | default dict }}
