@@ -340,11 +340,11 @@ class StateProducer:
             return with_event_time(self._draft("delete", entity_id, entity_type), written)
         return _with_times(self._draft("put", entity_id, entity_type, document=text), written)
 
-    async def check_size(self, change: StateChange) -> None:
+    async def check_size(self, change: StateChange, writer: str = "") -> None:
         """Raise `RecordTooLargeError` if the topic would not take a drafted change."""
         largest: Any = {
             **change,
-            "change_id": self._change_id(change, STAMP_MAX),
+            "change_id": self._change_id(change, STAMP_MAX, writer),
             **dict.fromkeys(("hybrid_timestamp", "base_version"), STAMP_MAX),
         }
         record = batch_record(self._name, [largest], [traceparent.get()])
@@ -360,12 +360,14 @@ class StateProducer:
             await self._encryption.store()
         return self.fenced_record(changes, traceparent.get())
 
-    def fenced_record(self, changes: Sequence[StateChange], trace: str) -> NewRecord:
+    def fenced_record(
+        self, changes: Sequence[StateChange], trace: str, writer: str = ""
+    ) -> NewRecord:
         """As `record_of`, for a caller who has stored the keys with `Encryption.store`."""
         name = f"{self._name}+fenced"  # a put under our own name would end a chain of patches
         for change in changes:
             self._sequence += 1
-            change["change_id"] = self._change_id(change, self._sequence)
+            change["change_id"] = self._change_id(change, self._sequence, writer)
         return batch_record(name, changes, [trace])
 
     def is_timely(self, change: StateChange) -> bool:
@@ -411,21 +413,24 @@ class StateProducer:
         elif overwrites(change):
             raise clock_too_far(what or f"entity {change['entity_id']!r}", ahead_ms)
 
-    async def send(self, change: StateChange, *, after: int | None = None) -> asyncio.Future[Dot]:
+    async def send(
+        self, change: StateChange, *, after: int | None = None, writer: str = ""
+    ) -> asyncio.Future[Dot]:
         """Write a drafted change; see `put`.
 
         Args:
             change: It is not to be sent twice.
             after: The stamp that it has to win over, or else fail; 0 for none. By default it
                 follows this producer's last change of the entity, and does not fail.
+            writer: On whose behalf it is sent. Its id then begins with `WRITER@`.
         """
         self._check_open()
         if is_timed(change):
-            return await self._queue(change, 0)
+            return await self._queue(change, 0, writer=writer)
         if self._observed:
             async with self._in_order:
                 await self._pass_observed(change)
-        return await self._queue(change, after)
+        return await self._queue(change, after, writer=writer)
 
     async def _pass_observed(self, change: StateChange) -> None:
         try:
@@ -467,8 +472,11 @@ class StateProducer:
         drafted: StateChange = change
         return drafted
 
-    def _change_id(self, change: StateChange, sequence: int) -> str:
-        return f"{self._name}/{sequence}{TIMED if is_timed(change) else ''}"
+    def _change_id(self, change: StateChange, sequence: int, writer: str) -> str:
+        return f"{self._name_for(writer)}/{sequence}{TIMED if is_timed(change) else ''}"
+
+    def _name_for(self, writer: str) -> str:
+        return f"{writer}@{self._name}" if writer else self._name
 
     def _partition_of(self, entity_id: str) -> int:
         return partition_of(entity_id, len(self._pending))
@@ -492,7 +500,7 @@ class StateProducer:
             raise DwcpError("the producer is not open: use it as an async context manager")
 
     async def _queue(
-        self, change: StateChange, after: int | None, old_stamp: int = 0
+        self, change: StateChange, after: int | None, old_stamp: int = 0, writer: str = ""
     ) -> asyncio.Future[Dot]:
         await self._unsettled.room.acquire()
         try:
@@ -503,7 +511,7 @@ class StateProducer:
         self._sequence += 1
         has_event_time = is_timed(change)
         suffix = TIMED if has_event_time else LATE if old_stamp else ""
-        change["change_id"] = f"{self._name}/{self._sequence}{suffix}"
+        change["change_id"] = f"{self._name_for(writer)}/{self._sequence}{suffix}"
         self.last_change = change
         self._queued_count += 1
         stored = self._unsettled.add()

@@ -42,4 +42,5 @@ class Feature(NamedTuple):
 
 # The gates. One of the lowest level is always open, so a test asks for its deletion.
 DETOUR_WAIT: Final = Feature("waiting for rerouted changes", 3, Readers.NODE)
-FEATURES: Final = (DETOUR_WAIT,)
+SERVICE_CREDENTIALS: Final = Feature("the credential of a service", 3, Readers.REGION)
+FEATURES: Final = (DETOUR_WAIT, SERVICE_CREDENTIALS)

@@ -19,9 +19,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from dwcp.certs import certificates as certs_x509
 from dwcp.certs.certificates import Issued
+from dwcp.config.rule_names import key_space_problems
 from schemas.errors import ConfigError
 from schemas.ids import check_region
-from streams.web.server.access import Right, client_uri
+from streams.web.server.credentials import NAME, NAME_RULE, client_uris
 from transport.aio.tls import identity_uri
 
 CA_DAYS: Final = 3_650
@@ -91,12 +92,15 @@ class Authority:
         uri = identity_uri(self.cluster(), region, node)
         return self._issue(name, [uri], hosts, days)
 
-    def issue_client(self, name: str, rights: Iterable[Right], *, days: int = DAYS) -> Issued:
+    def issue_client(
+        self, name: str, rights: Iterable[str], key_spaces: Sequence[str] = (), *, days: int = DAYS
+    ) -> Issued:
         """Issue a certificate for a client of the web server; see `issue`."""
-        if not re.fullmatch(r"[A-Za-z0-9_-]{1,40}", name):
-            raise ConfigError("--client", name, "1 to 40 letters, digits, '_' and '-'")
-        cluster = self.cluster()
-        uris = [client_uri(cluster, name, right) for right in rights]
+        if not NAME.fullmatch(name):
+            raise ConfigError("--client", name, NAME_RULE)
+        for problem in key_space_problems("--key-space", key_spaces):
+            raise problem
+        uris = client_uris(self.cluster(), name, rights, key_spaces)
         return self._issue(f"{_CLIENT_FILE}{name}", uris, (), days)
 
     def rotate(self, region: str | None = None, days: int = DAYS) -> list[Issued]:

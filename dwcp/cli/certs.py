@@ -76,6 +76,7 @@ Examples:
   dwcp certs issue --region eu-west
   dwcp certs issue --region eu-west --node eu-west-2 --days 30
   dwcp certs issue --region eu-west --host eu-west.example.com --host 10.0.1.1
+  dwcp certs issue --client billing --right data --key-space usage
   dwcp certs issue --client dashboard --right read
 """
 )
@@ -88,24 +89,31 @@ Examples:
     "--right",
     "rights",
     multiple=True,
-    type=click.Choice(["read", "write"]),
-    help="Permission of the client; may be repeated.",
+    type=click.Choice(["data", "read", "write"]),
+    help="data for a service, read and write for operators; may be repeated.",
+)
+@click.option(
+    "--key-space",
+    "key_spaces",
+    multiple=True,
+    help="Limit --right data to this key-space or log; may be repeated.",
 )
 @days_option(90)
 @json_option
 def issue(folder: Path, days: int, *, as_json: bool, **who: Any) -> None:
     """Issue a region's certificate and key, or a client's."""
     from dwcp.certs.authority import Authority  # noqa: PLC0415
-    from streams.web.server.access import Right  # noqa: PLC0415
 
     region, client, rights = who["region"], who["client"], who["rights"]
     if (region is None) == (client is None) or bool(rights) != (client is not None):
         raise click.UsageError("give either --region, or --client and --right")
+    if who["key_spaces"] and {*rights} != {"data"}:
+        raise click.UsageError("--key-space limits only --right data: give no other right")
     authority = Authority(folder)
     if client is None:
         issued = authority.issue(region, who["node"], days=days, hosts=who["hosts"])
     else:
-        issued = authority.issue_client(client, map(Right, rights), days=days)
+        issued = authority.issue_client(client, rights, who["key_spaces"], days=days)
     _tell([issued], as_json=as_json)
 
 

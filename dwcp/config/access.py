@@ -9,11 +9,14 @@ from typing import Literal
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 
 from connectors.embedded.host import LOOPBACK
+from dwcp.config.rule_names import key_space_problems, key_space_warnings
 from dwcp.inputs.files import read_text
 from schemas.addresses import bare_host, is_loopback, is_plain_remote, lacks_brackets
 from schemas.errors import ConfigError
+from streams.web.server.credentials import NAME, NAME_RULE
 
 TOKEN_CHARACTERS_MIN = 16
+SERVICES_MAX = 256  # a wrong token is compared with the file of each
 _NOT_IN_HEADER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]")
 
 
@@ -137,6 +140,24 @@ class WebTlsConfig(Section):
                 yield ConfigError(f"web.tls.{name}", None, "give cert and key")
 
 
+class ServiceConfig(Section):
+    """The credential of a service, which may use data and nothing else."""
+
+    token: SecretConfig = Field(SecretConfig(), description="its bearer token")
+    key_spaces: tuple[str, ...] | None = Field(
+        None, description="the only key-spaces and logs that it may use; if unset, all"
+    )
+
+    def problems_as(self, field: str) -> Iterator[ConfigError]:
+        """Yield what is wrong with the service at a dotted name."""
+        if not self.token.is_given:
+            yield ConfigError(f"{field}.token", None, "give {file: PATH} or {env: VARIABLE}")
+        if "key_spaces" in self.model_fields_set and not self.key_spaces:
+            remedy = "name at least one, or remove the line to allow all"
+            yield ConfigError(f"{field}.key_spaces", self.key_spaces, remedy)
+        yield from key_space_problems(f"{field}.key_spaces", self.key_spaces or ())
+
+
 class WebConfig(Section):
     """Faust's web server: state, status and metrics."""
 
@@ -170,6 +191,12 @@ class WebConfig(Section):
     write_token: SecretConfig = Field(SecretConfig(), description="bearer token for writes")
     write_token_reads: bool = Field(
         default=False, description="whether the write token may also read"
+    )
+    services: dict[str, ServiceConfig] = Field(
+        {},
+        max_length=SERVICES_MAX,
+        description="credentials for data alone, by the name of the service: each has a `token` "
+        "(a secret), and may have `key_spaces`",
     )
     connections_max: int = Field(
         4_000, ge=1, description="authenticated connections, as far as the file limit allows"
@@ -228,6 +255,7 @@ class WebConfig(Section):
                 f"web.write_token, or with ca, or bind {LOOPBACK}"
             )
             yield ConfigError("web.bind", self.bind, remedy)
+        yield from self._service_problems()
         if self.has_tokens and not self.plain:
             yield from self._plain_problems()
 
@@ -241,11 +269,24 @@ class WebConfig(Section):
             if is_plain_remote(url):
                 yield ConfigError(name, url, f"{danger}: write https://, {choice}")
 
+    def _service_problems(self) -> Iterator[ConfigError]:
+        can_read = self.read_token.is_given or self.write_token_reads
+        if self.services and not (can_read and self.write_token.is_given):
+            remedy = "also give web.read_token and web.write_token: operators and nodes need them"
+            yield ConfigError("web.services", ", ".join(self.services), remedy)
+        for name, service in self.services.items():
+            if not NAME.fullmatch(name):
+                yield ConfigError("web.services", name, f"give a name of {NAME_RULE}")
+            yield from service.problems_as(f"web.services.{name}")
+
     def warnings(self) -> Iterator[str]:
         """See `Section`."""
         for name, url in self._urls.items():
             if lacks_brackets(url):
                 yield f"{name}: {url!r} reaches nothing: write an IPv6 address in brackets"
+        for name, service in self.services.items():
+            field = f"web.services.{name}.key_spaces"
+            yield from key_space_warnings(field, service.key_spaces or ())
 
     def token(self, right: Literal["read", "write"]) -> str | None:
         """Return the token of a right, None when there is none.
@@ -257,8 +298,35 @@ class WebConfig(Section):
         secret = self.read_token if right == "read" else self.write_token
         if not secret.is_given:
             return self.token("write") if right == "read" and self.write_token_reads else None
-        token = secret.read(name).strip()  # `read` keeps a text that is all white space
-        if len(token) < TOKEN_CHARACTERS_MIN:
-            remedy = f"make it {TOKEN_CHARACTERS_MIN} characters at least: openssl rand -hex 32"
-            raise ConfigError(name, f"{len(token)} characters", remedy)
+        return _bearer_token(name, secret)
+
+    def service_token(self, service: str) -> str:
+        """Return the token of a service.
+
+        Raises:
+            ConfigError: As `token`, or it is also another's, whose rights the service would get.
+        """
+        others = {f"web.services.{name}.token": one.token for name, one in self.services.items()}
+        others |= {"web.read_token": self.read_token, "web.write_token": self.write_token}
+        field = f"web.services.{service}.token"
+        token = _bearer_token(field, others.pop(field))
+        for name, secret in others.items():
+            if _holds(secret, name, token):
+                remedy = "give each service its own: openssl rand -hex 32"
+                raise ConfigError(field, f"the same as {name}", remedy)
         return token
+
+
+def _bearer_token(name: str, secret: SecretConfig) -> str:
+    token = secret.read(name).strip()  # `read` keeps a text that is all white space
+    if len(token) < TOKEN_CHARACTERS_MIN:
+        remedy = f"make it {TOKEN_CHARACTERS_MIN} characters at least: openssl rand -hex 32"
+        raise ConfigError(name, f"{len(token)} characters", remedy)
+    return token
+
+
+def _holds(secret: SecretConfig, name: str, token: str) -> bool:
+    try:
+        return secret.is_given and secret.read(name) == token
+    except ConfigError:  # that setting has its own error
+        return False

@@ -116,16 +116,20 @@ def _check_file(config: Any, section: Any, field: str, path: Path) -> None:
             section.lstm()
         case ["encryption", "keys"]:
             read_master_keys(path)
+        case [*_, "file"]:
+            _check_secret(config, field, section)
+
+
+def _check_secret(config: Any, field: str, secret: SecretConfig) -> None:
+    match field.split("."):
         case ["web", "read_token" | "write_token" as token, "file"]:
             check_token(field, config.web.token(token.removesuffix("_token")))
-        case [*_, "file"]:
-            _check_secret(field, section)
-
-
-def _check_secret(field: str, secret: SecretConfig) -> None:
-    text = secret.read(field.removesuffix(".file"))
-    if field.endswith("oauth.token.file"):
-        check_token(field, text)
+        case ["web", "services", service, "token", "file"]:
+            check_token(field, config.web.service_token(service))
+        case [*_, "oauth", "token", "file"]:
+            check_token(field, secret.read(field.removesuffix(".file")))
+        case _:
+            secret.read(field.removesuffix(".file"))
 
 
 def _certificates(field: str, path: Path) -> list[x509.Certificate]:

@@ -17,8 +17,9 @@ from dwcp.node.secrets import load_token
 from schemas.errors import ConfigError
 from streams.ownership.assignment import Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
-from streams.web.server.access import Access, AccessSettings, Right
+from streams.web.server.access import Access, AccessSettings
 from streams.web.server.bounds import SMALL_WRITES_MAX, WebLimits
+from streams.web.server.credentials import Right, Service
 from streams.web.server.forwarding import Neighbours
 from streams.web.server.guard import Guard
 from streams.web.server.residency import AnswerGate
@@ -46,6 +47,7 @@ class WebCredentials(NamedTuple):
 
     tokens: Mapping[Right, Callable[[], str]]
     tls: Reloaded[WebTls] | None
+    services: Mapping[Service, Callable[[], str]]
 
 
 def kafka_client(kafka: KafkaConfig, name: str = "kafka") -> dict[str, Any]:
@@ -85,7 +87,12 @@ def web_credentials(web: WebConfig) -> WebCredentials:
             tokens[right] = load_token(f"web.{right.value}_token", secret, read)
     if web.write_token_reads and Right.WRITE in tokens:
         tokens.setdefault(Right.READ, tokens[Right.WRITE])
-    return WebCredentials(tokens, web_tls(web))
+    services = {}
+    for name, settings in web.services.items():
+        service = Service(name, frozenset(settings.key_spaces) if settings.key_spaces else None)
+        read = partial(web.service_token, name)
+        services[service] = load_token(f"web.services.{name}.token", settings.token, read)
+    return WebCredentials(tokens, web_tls(web), services)
 
 
 def _token(web: WebConfig, right: Literal["read", "write"]) -> str:
@@ -97,7 +104,7 @@ def _token(web: WebConfig, right: Literal["read", "write"]) -> str:
 def web_guard(config: RegionConfig, credentials: WebCredentials) -> Guard:
     """Return what guards the web server."""
     web = config.web
-    tokens, tls = credentials
+    tokens, tls, services = credentials
     small_writes_max = None if "writes_max" in web.model_fields_set else SMALL_WRITES_MAX
     context = None if tls is None else lambda: tls.get().context
     access = AccessSettings(
@@ -105,6 +112,7 @@ def web_guard(config: RegionConfig, credentials: WebCredentials) -> Guard:
         tokens,
         client_trust=None if web.tls.ca is None else context,
         write_token_reads=web.write_token_reads,
+        services=services,
     )
     return Guard(
         (web.bind, web.port),
@@ -157,7 +165,7 @@ def neighbours_of(
 ) -> Neighbours:
     """Return how to reach the region's other nodes; see `Neighbours`."""
     web = config.web
-    tokens, tls = credentials
+    tokens, tls, _ = credentials
     return Neighbours(
         config.node_name,
         owners,

@@ -69,7 +69,7 @@ class KeyRoutes:
         key, body = call.path["key"], call.body
         if self._keys.spaces.place(key).scope is Scope.GLOBAL:
             refuse_freshness(call, _ONLY_ON_STATE)
-            return await self._global_keys.put(key, body)
+            return await self._global_keys.put(key, body, call.writer)
         if _is_batch(call):
             return web.json_response(await asyncio.gather(*map(self._renew_row, body["renew"])))
         if key.startswith(ACCOUNTS) and not call.is_forwarded:

@@ -51,7 +51,9 @@ _COOKIE: Final = {
     "in": "cookie",
     "description": "Given by /login; the name ends with the port",
 }
-_TOKENS: Final = "web.read_token, for changes web.write_token"
+_TOKENS: Final = (
+    "web.read_token, for changes web.write_token; for data also a token of web.services"
+)
 _SECURITY: Final = {
     "bearer": {"type": "http", "scheme": "bearer", "description": _TOKENS},
     "read": _COOKIE | {"name": "dwcp_read_6066"},

@@ -18,6 +18,15 @@ from tests.harness.web_node import added_middleware
 WRONG_TEXTS = ("", "\0é[", "-1", "nan", "9" * 5_000)
 WRONG_VALUES = (None, "\0é[", "\ud800", "x" * 300, 10**20, 1e308, float("nan"), [[None]], {"": []})
 PUBLIC = {"GET /", "GET /ready", "GET /console/{name}", "POST /login"}
+FOR_ANY_SERVICE = PUBLIC | {"GET /federation", "GET /openapi.json"}
+FOR_SERVICES = FOR_ANY_SERVICE | {
+    *("GET /state", "POST /state", "GET /state/{entity}", "GET /watch"),
+    *("GET /kv", "GET /kv/{key}", "POST /kv/{key}", "POST /sessions/{space}"),
+    *("GET /logs", "GET /logs/{log}", "POST /logs/{log}", "GET /logs/{log}/regions"),
+    *("GET /logs/{log}/snapshot", "PUT /logs/{log}/snapshot"),
+    *("POST /federation/grant", "POST /federation/release"),
+    *("GET /federation/accounts/{region}/{kind}", "GET /federation/sync/{entity}"),
+}
 READS_BY_POST = {"POST /login", "POST /mirror/stranded"}
 ROUNDS = 3
 
@@ -164,6 +173,50 @@ async def test_wrong_requests_and_dry_runs_do_no_harm(area):
 
     if faults:
         pytest.fail("\n".join(faults), pytrace=False)
+
+
+async def wrong_verdicts_of(stage, example):
+    """Call an operation with each kind of credential, at its owner and at a node that forwards."""
+    name, is_of_node = operation_of(example).name, "Dwcp-Forwarded" in example.headers
+    expected = {
+        Token.NONE: None if name in PUBLIC else 401,
+        Token.OTHER: None if name in PUBLIC else 403,
+        Token.STRANGER: None if name in FOR_ANY_SERVICE else 403,
+        Token.SERVICE: None if name in FOR_SERVICES and not is_of_node else 403,
+        Token.FITTING: None,
+    }
+    variants = example.variants()
+    for request in filter(None, map(variants.get, ("example", "sibling"))):
+        statuses = {}
+        for token in expected:
+            answer = await stage.attempt(example, replace(request, token=token))
+            statuses[token] = answer.status
+        # What is let in gets the operator's answer. Only an image's own node can move it.
+        assert statuses[Token.FITTING] not in (401, 403), example.name
+        for token, status in expected.items():
+            if statuses[token] != (status or statuses[Token.FITTING]):
+                yield f"{example.name} at {request.node} with {token.name}: {statuses[token]}"
+
+
+@pytest.mark.long_except("state", "keys")
+@pytest.mark.parametrize("area", AREAS)
+async def test_each_credential_may_do_what_the_table_says(area):
+    async with full_stage(area) as stage:
+        wrong = [
+            verdict
+            for example in load(area)[1]
+            async for verdict in wrong_verdicts_of(stage, example)
+        ]
+
+    assert wrong == []
+
+
+def test_only_the_operations_of_the_table_are_open_to_services():
+    others = {
+        each.name for each in all_operations() if each.permission is Permission.ADMINISTRATION
+    }
+
+    assert {each.name for each in all_operations()} - others == FOR_SERVICES
 
 
 async def test_a_dry_run_that_is_carried_out_is_noticed():

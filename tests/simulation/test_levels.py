@@ -4,6 +4,7 @@ from dataclasses import replace
 from unittest.mock import patch
 
 import pytest
+from dwcp_client import Client, DwcpError
 
 from dwcp.client.http import NodeAccess, connected
 from dwcp.client.shared import ClientError, Request
@@ -53,6 +54,31 @@ async def test_new_regions_wait_for_nobody():
         assert levels(region.node) == (OWN_LEVEL, OWN_LEVEL)
         assert await refusal(region.node, OF_FEDERATION) == ""
         assert await header(region.node) == OWN_LEVEL
+
+
+@simulated
+async def test_a_service_is_refused_until_the_last_node_of_its_region_is_upgraded(monkeypatch):
+    async def write(variable):
+        async with Client(new.url, token=variable * 16) as client:
+            await client.put("vm-1", {})
+
+    for variable in ("OPERATOR", "BILLING"):
+        monkeypatch.setenv(variable, variable * 16)
+    world = await federate(["ab"])
+    tokens = dict.fromkeys(("read_token", "write_token"), {"env": "OPERATOR"})  # noqa: RUF024
+    world["a"].configure(web=tokens | {"services": {"billing": {"token": {"env": "BILLING"}}}})
+    await world.start()
+    new = await world["a"].node.ready()
+    await start_older(world["b"], node="elsewhere")
+    older = await start_older(world["a"], node="old")
+    await world.sleep(5)
+
+    await write("OPERATOR")
+    with pytest.raises(DwcpError, match=r"service needs release 0\.9\.0: upgrade old$"):
+        await write("BILLING")
+    await older.stop()
+    await world["a"].launch(node="old").ready()
+    await write("BILLING")
 
 
 @simulated

@@ -17,7 +17,7 @@ from connectors.urls import exact_url
 from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
 from streams.ownership.assignment import Owner
 from streams.web.api.node import ASSIGNMENT, LOG_IN
-from streams.web.server.access import Right
+from streams.web.server.credentials import Right
 from streams.web.server.forwarding import KNOWN_S, Neighbours
 
 INTERVAL_S: Final = 10.0

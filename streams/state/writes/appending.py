@@ -144,10 +144,13 @@ class Appender:
                 part.note_failure(not_active(part.number))
                 continue
             traceparent.set(part.write.trace)
+            writer = part.write.request.writer
             for index in part.indexes:
                 draft = part.drafts[index]
                 try:
-                    stored = await self._producer.send(draft.change, after=draft.after)
+                    stored = await self._producer.send(
+                        draft.change, after=draft.after, writer=writer
+                    )
                     sent.append((part, index, stored))
                 except DwcpError as error:
                     part.write.result.outcomes[index] = Failed(error)

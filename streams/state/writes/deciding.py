@@ -68,7 +68,7 @@ class Decider:
         self._request = request
         self._view = partitions.view
         self._cipher = partitions.context.encryption
-        changes, guards = request
+        changes, guards, _ = request
         self.owned = owned_of(partitions, changes)
         by_partition: defaultdict[OwnedPartition, dict[int, Change]] = defaultdict(dict)
         for index, change in enumerate(changes if guards.needs_owner else ()):
@@ -90,7 +90,7 @@ class Decider:
     def decide(self) -> Decision:
         """Return what to append, or raise the `DwcpError` that refuses the whole request."""
         decision = Decision(self.owned)
-        changes, guards = self._request
+        changes, guards, _ = self._request
         for partition, keyed in self._keyed.items():
             self._find_repeats(decision, partition, keyed)
         if guards.is_conditional and not decision.repeated:

@@ -55,7 +55,7 @@ class Drafter:
         for change, _ in drafts.values():
             if _needs_sizes(write, drafts):
                 try:
-                    await self._producer.check_size(change)
+                    await self._producer.check_size(change, write.request.writer)
                 except RecordTooLargeError as error:
                     raise RecordTooLargeError(f"entity {change['entity_id']!r}: {error}") from error
             await self._producer.check_event_time(change)
@@ -81,7 +81,7 @@ class Drafter:
 
     def _record(self, plan: RecordPlan, drafts: Drafts, write: Write) -> NewRecord:
         changes = [drafts[index].change for index in plan.indexes]
-        record = self._producer.fenced_record(changes, write.trace)
+        record = self._producer.fenced_record(changes, write.trace, write.request.writer)
         marks = [(CONDITIONAL_HEADER, b"")] if write.request.guards.is_conditional else []
         return NewRecord(record.key, record.value, (*marks, *record.headers, *plan.headers))
 

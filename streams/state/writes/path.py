@@ -67,7 +67,7 @@ class WritePath:
         return result
 
     def _prepare(self, write: Write) -> Steps[list[Part]]:
-        changes, guards = write.request
+        changes, guards, _ = write.request
         patches = [change for change in changes if change.is_patch]
         if patches and not guards.is_conditional:  # which catches up within its turn
             patched = owned_of(self._partitions, patches)
@@ -92,7 +92,7 @@ class WritePath:
 
     def _decide_in_turn(self, write: Write, patches: list[Change]) -> Steps[Decision]:
         """Share the turn, unless the decision turns out to depend on the entity's exact value."""
-        changes, guards = write.request
+        changes, guards, _ = write.request
         is_alone = waits_in_turn = guards.is_conditional
         while True:
             write.claims = claims_of(changes, is_alone=is_alone)

@@ -82,10 +82,15 @@ class Guards(NamedTuple):
 
 
 class WriteRequest(NamedTuple):
-    """Changes that are decided together. With a condition there is only one."""
+    """Changes that are decided together. With a condition there is only one.
+
+    Attributes:
+        writer: The name of the credential that has sent them, if there is one.
+    """
 
     changes: Sequence[Change]
     guards: Guards = Guards()
+    writer: str = ""
 
 
 class Failed(NamedTuple):

@@ -8,7 +8,16 @@ from typing_extensions import TypedDict
 from schemas.errors import InvalidChangeError
 from streams.web.api.common import MayBeOff
 from streams.web.api.fields import Body, Headers, Internal, Query, Whole
-from streams.web.api.operation import Answer, DryRun, Operation, Permission, Shown, Urgency, refusal
+from streams.web.api.operation import (
+    Answer,
+    Data,
+    DryRun,
+    Operation,
+    Permission,
+    Shown,
+    Urgency,
+    refusal,
+)
 
 LIMIT_MAX: Final = 1_000
 LETTERS_MAX: Final = 200
@@ -146,7 +155,7 @@ FILE: Final = Operation(
     is_published=False,
     permission=Permission.ANYBODY,
 )
-OPENAPI: Final = Operation("GET", "/openapi.json", "This description")
+OPENAPI: Final = Operation("GET", "/openapi.json", "This description", permission=Data.NONE)
 OVERVIEW: Final = Operation(
     "GET", "/overview", "Regions, links with the worst first, and the last events", query=ScopeQuery
 )

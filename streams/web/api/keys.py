@@ -13,6 +13,7 @@ from streams.web.api.fields import Allowance, Headers, Internal, LenientFlag, Qu
 from streams.web.api.operation import (
     Answer,
     Answerer,
+    Data,
     Lifetime,
     Operation,
     Queue,
@@ -48,6 +49,7 @@ LIST_KEYS: Final = Operation(
     answers={200: Answer(KeyPage), 503: refusal("`Unavailable`: a group has no leader")},
     answerer=Answerer.LEADER,
     shows=Shown.ENTITIES,
+    permission=Data.PREFIX,
 )
 
 
@@ -76,6 +78,7 @@ READ_KEY: Final = Operation(
     urgency=lambda query, _: Urgency.ORDINARY if query.changed_from is None else Urgency.WAITING,
     answerer=Answerer.LEADER,
     shows=Shown.ENTITIES,
+    permission=Data.KEY,
 )
 
 _WaiterName = Annotated[str, Field(pattern="^[A-Za-z0-9_-]{1,64}$")]
@@ -150,6 +153,7 @@ WRITE_KEY: Final = Operation(
     urgency=_write_urgency,
     lifetime=Lifetime("ttl_ms", "value"),
     answerer=Answerer.LEADER,
+    permission=Data.KEY,
 )
 
 
@@ -167,6 +171,7 @@ OPEN_SESSION: Final = Operation(
     is_audited=False,
     queue=Queue.DATA,
     answerer=Answerer.LEADER,
+    permission=Data.KEY_SPACE,
 )
 
 

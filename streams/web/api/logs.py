@@ -30,6 +30,7 @@ from streams.web.api.operation import (
     STREAMED,
     Answer,
     BodyLimit,
+    Data,
     DryRun,
     Operation,
     Queue,
@@ -212,6 +213,7 @@ LIST_LOGS: Final = Operation(
     "The consensus logs of services that this region holds",
     answers={200: Answer(answers.Logs)},
     may_be_stale=True,
+    permission=Data.ALL,
 )
 READ_LOG: Final = Operation(
     "GET",
@@ -231,6 +233,7 @@ READ_LOG: Final = Operation(
     queue=Queue.LOG,
     may_be_stale=True,
     shows=Shown.SERVICE_LOG,
+    permission=Data.LOG,
 )
 APPEND_TO_LOG: Final = Operation(
     "POST",
@@ -252,6 +255,7 @@ APPEND_TO_LOG: Final = Operation(
     is_audited=False,
     dry_run=DryRun.IN_URL,
     queue=Queue.LOG,
+    permission=Data.LOG,
 )
 READ_SNAPSHOT: Final = Operation(
     "GET",
@@ -265,6 +269,7 @@ READ_SNAPSHOT: Final = Operation(
     },
     queue=Queue.LOG,
     shows=Shown.SERVICE_LOG,
+    permission=Data.LOG,
 )
 STORE_SNAPSHOT: Final = Operation(
     "PUT",
@@ -279,6 +284,7 @@ STORE_SNAPSHOT: Final = Operation(
     answers={200: Answer(answers.SnapshotStored), **_WRITE_FAILURES},
     is_audited=False,
     queue=Queue.LOG,
+    permission=Data.LOG,
 )
 PROMOTE_LOG: Final = Operation(
     "POST",
@@ -308,4 +314,5 @@ COMPARE_LOG: Final = Operation(
         404: refusal("`NotFound`: the log is not written here"),
     },
     queue=Queue.LOG,
+    permission=Data.LOG,
 )

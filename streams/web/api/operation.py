@@ -31,10 +31,24 @@ _Raised = type[DwcpError] | tuple[type[DwcpError], ...]
 
 
 class Permission(enum.Enum):
-    """Who may call an operation."""
+    """Who may call an operation that is not for `Data`."""
 
-    BY_METHOD = enum.auto()  # a read needs the right to read, and all else the right to write
+    ADMINISTRATION = enum.auto()  # a read needs the right to read, and all else the right to write
     ANYBODY = enum.auto()
+
+
+class Data(enum.Enum):
+    """Opens an operation to services too, and says where a request names its key-spaces."""
+
+    NONE = enum.auto()  # it shows no data, but clients need it
+    ENTITY = enum.auto()  # these four are segments of the path
+    KEY = enum.auto()
+    KEY_SPACE = enum.auto()
+    LOG = enum.auto()  # a log's name counts as its key-space
+    PREFIX = enum.auto()  # of the query
+    CHANGES = enum.auto()  # of the body
+    RESOURCES = enum.auto()  # it uses the key-spaces of offers, requests and grants
+    ALL = enum.auto()
 
 
 class DryRun(enum.Enum):
@@ -183,7 +197,7 @@ class Operation(Generic[Q_co, B_co, H_co]):
     body_limit: BodyLimit | None = None
     answers: Mapping[int, Answer] = field(default_factory=dict)
     is_published: bool = True
-    permission: Permission = Permission.BY_METHOD
+    permission: Permission | Data = Permission.ADMINISTRATION
     is_audited: bool = True
     also_audited: type | None = None
     audited_defaults: tuple[tuple[str, str], ...] = ()

@@ -6,7 +6,7 @@ from typing_extensions import TypedDict
 
 from streams.web.api.common import MayBeOff
 from streams.web.api.fields import Body, Items
-from streams.web.api.operation import Answer, Operation
+from streams.web.api.operation import Answer, Data, Operation
 
 
 class PeerLink(TypedDict):
@@ -110,6 +110,7 @@ FEDERATION: Final = Operation(
     "/federation",
     "Every other region, with its addresses and the links to it",
     answers={200: Answer(Federation)},
+    permission=Data.NONE,
 )
 JOIN: Final = Operation(
     "POST",

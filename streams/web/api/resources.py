@@ -7,7 +7,7 @@ from typing_extensions import TypedDict
 
 from streams.resources.account import Grant, GrantRefusedError, NoSuchRequestError, NotAPartyError
 from streams.web.api.fields import Body
-from streams.web.api.operation import Answer, Operation, refusal
+from streams.web.api.operation import Answer, Data, Operation, refusal
 
 TTL_S_MAX: Final = 366 * 86_400
 _REFUSALS: Final = {
@@ -78,6 +78,7 @@ GRANT: Final = Operation(
     },
     is_audited=False,
     may_be_stale=True,
+    permission=Data.RESOURCES,
 )
 RELEASE: Final = Operation(
     "POST",
@@ -88,6 +89,7 @@ RELEASE: Final = Operation(
     answers={200: Answer(Released), **_REFUSALS},
     is_audited=False,
     may_be_stale=True,
+    permission=Data.RESOURCES,
 )
 SHOW_ACCOUNT: Final = Operation(
     "GET",
@@ -95,4 +97,5 @@ SHOW_ACCOUNT: Final = Operation(
     "What a region has offered, granted and free",
     answers={200: Answer(Account)},
     may_be_stale=True,
+    permission=Data.RESOURCES,
 )

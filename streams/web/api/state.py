@@ -9,7 +9,16 @@ from typing_extensions import TypedDict
 from schemas.errors import InvalidChangeError, LogError
 from streams.web.api.common import EndMarker, Error, ListHeaders, WatchHeaders
 from streams.web.api.fields import Headers, Internal, LenientFlag, Query, Repeated, Seconds
-from streams.web.api.operation import LINES, Answer, Answerer, Operation, Shown, Urgency, refusal
+from streams.web.api.operation import (
+    LINES,
+    Answer,
+    Answerer,
+    Data,
+    Operation,
+    Shown,
+    Urgency,
+    refusal,
+)
 
 _AnyFlag = Annotated[
     list[LenientFlag], WithJsonSchema({"type": "boolean"})
@@ -199,6 +208,7 @@ class LastWrite(TypedDict):
 
     region: str
     writer: str
+    """The producer. Over HTTP it is `CREDENTIAL@NODE`, with the name of a service or certificate"""
     time_ms: int
     operation: str
     traces: list[str]
@@ -265,6 +275,7 @@ READ_ENTITY: Final = Operation(
     },
     answerer=Answerer.OWNER,
     shows=Shown.ENTITIES,
+    permission=Data.ENTITY,
 )
 LIST_ENTITIES: Final = Operation(
     "GET",
@@ -286,6 +297,7 @@ LIST_ENTITIES: Final = Operation(
     },
     answerer=Answerer.STATE_NODES,
     shows=Shown.ENTITIES,
+    permission=Data.PREFIX,
 )
 WATCH_ENTITIES: Final = Operation(
     "GET",
@@ -319,4 +331,5 @@ WATCH_ENTITIES: Final = Operation(
     urgency=Urgency.WAITING,
     answerer=Answerer.STATE_NODES,
     shows=Shown.ENTITIES,
+    permission=Data.PREFIX,
 )

@@ -7,7 +7,7 @@ from typing_extensions import TypedDict
 
 from streams.web.api.common import MayBeOff
 from streams.web.api.fields import Query, Seconds
-from streams.web.api.operation import Answer, Answerer, Operation, Shown, Urgency, refusal
+from streams.web.api.operation import Answer, Answerer, Data, Operation, Shown, Urgency, refusal
 
 SYNC_S_MAX: Final = 50  # clients give up a silent connection after a minute
 
@@ -74,6 +74,7 @@ SYNC_ENTITY: Final = Operation(
     may_be_stale=True,
     answerer=Answerer.OWNER,
     shows=Shown.ENTITIES,
+    permission=Data.ENTITY,
 )
 VERIFY_STATE: Final = Operation(
     "POST",

@@ -8,7 +8,16 @@ from typing_extensions import TypedDict
 from schemas.written_changes import parse_written
 from streams.web.api.common import Error
 from streams.web.api.fields import Headers, Internal, Remedy
-from streams.web.api.operation import Answer, Answerer, DryRun, Lifetime, Operation, Queue, RawBody
+from streams.web.api.operation import (
+    Answer,
+    Answerer,
+    Data,
+    DryRun,
+    Lifetime,
+    Operation,
+    Queue,
+    RawBody,
+)
 from streams.web.api.state import TokenQuery
 
 KEY_CHARS_MAX: Final = 255
@@ -150,4 +159,5 @@ WRITE_ENTITIES: Final = Operation(
     queue=Queue.DATA,
     lifetime=Lifetime("ttl_s", "document"),
     answerer=Answerer.OWNER,
+    permission=Data.CHANGES,
 )

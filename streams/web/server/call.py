@@ -17,9 +17,11 @@ from streams.web.api.operation import B_co, DryRun, H_co, Operation, Q_co, RawBo
 from streams.web.api.parsing import lists_of, names_of, parse
 from streams.web.server.body import buffered_bytes, chunks_of, decode
 from streams.web.server.connection import Connection
+from streams.web.server.credentials import Service
 
 FORWARDED: Final = "Dwcp-Forwarded"
 REGION: Final = "Dwcp-Region"  # of a node that asks in another region
+WRITER: Final = "Dwcp-Writer"  # of a forwarded write: the credential of the first node's client
 SMALL_BYTES_MAX: Final = 4_096
 
 
@@ -42,6 +44,8 @@ class Call(Generic[Q_co, B_co, H_co]):
         waited_s: The time spent in `outside_queue`.
         begun_s: When a streamed answer began.
         lines: The answer, once `begin_lines` has begun it.
+        service: Set if it was let in only as that, and so has to keep to its key-spaces.
+        writer: The name of its credential; empty if the node demands none.
     """
 
     query: Q_co
@@ -57,6 +61,8 @@ class Call(Generic[Q_co, B_co, H_co]):
     waited_s = 0.0
     begun_s: float | None = None
     lines: web.StreamResponse | None = None
+    service: Service | None = None
+    writer = ""
     _json: Any = None
     _held_count = 0
 

@@ -1,8 +1,8 @@
 """Takes every request through the guards that its operation declares, and to its handler.
 
 The order is: permission, room for the connection, a place in a queue, the body, demands that would
-be ignored, residency, the audit log, and the request's types. A route without a declaration, such
-as one of Faust's, gets the defaults of `Operation`.
+be ignored, a service's key-spaces, residency, the audit log, and the request's types. A route
+without a declaration, such as one of Faust's, gets the defaults of `Operation`: administration.
 
 The permission is confirmed again before each write of a stream, and after a read that has waited.
 """
@@ -22,6 +22,7 @@ from prometheus_client.registry import Collector
 from pydantic import BaseModel
 
 from schemas.errors import DwcpError, InvalidChangeError
+from schemas.levels import SERVICE_CREDENTIALS
 from streams.federation.io.levels import Levels
 from streams.web.api.operation import (
     READING,
@@ -29,6 +30,7 @@ from streams.web.api.operation import (
     Answerer,
     AnyOperation,
     B_co,
+    Data,
     H_co,
     Operation,
     Q_co,
@@ -41,9 +43,11 @@ from streams.web.server.audit import Auditor
 from streams.web.server.body import BodyReader
 from streams.web.server.bounds import Bounds, WebLimits
 from streams.web.server.call import REGION, Call
+from streams.web.server.credentials import Service
 from streams.web.server.demands import DemandCheck
 from streams.web.server.forwarding import Forwarder, Neighbours
 from streams.web.server.lines import announce_progress, cut_lines
+from streams.web.server.services import require_key_spaces
 from streams.web.server.site import BoundedSite
 from streams.web.server.statuses import CLIENT_CLOSED, error_response, http_error_response
 from streams.web.server.traffic import OperationCounts, operation_metrics
@@ -163,6 +167,14 @@ class Dispatcher(Collector):
         if self.access is not None:
             self.access.confirm(call)
 
+    async def _check_service(self, service: Service, call: Call) -> None:
+        """An older node would refuse the service, and would store its changes without its name."""
+        if self.levels is not None and self.levels.region_level < SERVICE_CREDENTIALS.level:
+            await self.levels.require(SERVICE_CREDENTIALS)
+        if not call.is_parsed:
+            call.parse()
+        require_key_spaces(service, call)
+
     async def _check_residency(self, call: Call) -> None:
         if REGION not in call.request.headers or call.operation.shows is Shown.NOTHING:
             return
@@ -178,6 +190,8 @@ class Dispatcher(Collector):
             if route.demands is None:
                 return await self._answer_unserved(call, handler)
             route.demands.check(call)
+            if call.service is not None:
+                await self._check_service(call.service, call)
             await self._check_residency(call)
             if auditor is not None and not call.is_dry_run:
                 return await auditor.record(call, handler)
@@ -232,7 +246,8 @@ class Dispatcher(Collector):
         matched = request.match_info.route
         method = "GET" if request.method in READING else request.method
         if matched.resource is None:
-            return _Route(Operation(method, "", ""), None, self.counts[_UNDECLARED])
+            unserved: AnyOperation = Operation(method, "", "", permission=Data.NONE)
+            return _Route(unserved, None, self.counts[_UNDECLARED])
         declared = self._declared.get(matched.handler)
         operation = declared or Operation(method, matched.resource.canonical, "")
         counts = self.counts[operation.name if declared else _UNDECLARED]

@@ -66,7 +66,7 @@ class GlobalKeys:
         found: dict[str, Any] | None = json.loads(body).get("document")
         return found
 
-    async def put(self, key: str, body: Any) -> Key:
+    async def put(self, key: str, body: Any, writer: str) -> Key:
         """Write a value; answered when it is durable here, whatever the links do."""
         if not isinstance(body, dict) or "value" not in body:
             raise InvalidChangeError("body", body, 'send {"value": ...}')
@@ -79,7 +79,8 @@ class GlobalKeys:
             raise InvalidChangeError(next(iter(more)), next(iter(more.values())), remedy)
         value = body["value"]
         document = None if value is None else {"value": value}
-        await self._writer.write([{"entity": key, "type": ENTITY_TYPE, "document": document}])
+        change = {"entity": key, "type": ENTITY_TYPE, "document": document}
+        await self._writer.write([change], writer)
         return _shown(key, value)
 
 

@@ -37,6 +37,8 @@ class Token(enum.Enum):
     FITTING = enum.auto()
     OTHER = enum.auto()
     NONE = enum.auto()
+    SERVICE = enum.auto()
+    STRANGER = enum.auto()  # a service whose key-space no example uses
 
 
 @dataclass(frozen=True)

@@ -124,7 +124,9 @@ class Stage:
     async def send(self, request, read_s=30):
         node = next(node for node in self.world.lives if node.name == request.node)
         headers = self._filled(request.headers)
-        if request.token is not Token.NONE:
+        if request.token in (Token.SERVICE, Token.STRANGER):
+            headers["Authorization"] = f"Bearer {token_for(request.token.name.lower())}"
+        elif request.token is not Token.NONE:
             reads = request.is_read == (request.token is Token.FITTING)
             headers["Authorization"] = f"Bearer {token_for('read' if reads else 'write')}"
         body = self._filled(request.body)
@@ -292,6 +294,11 @@ def token_for(permission):
 
 
 def _token_files(world):
-    for permission in ("read", "write"):
+    for permission in ("read", "write", "service", "stranger"):
         (world.folder / permission).write_text(token_for(permission))
-    return {f"{name}_token": {"file": world.folder / name} for name in ("read", "write")}
+    services = {
+        "service": {"token": {"file": world.folder / "service"}},
+        "stranger": {"token": {"file": world.folder / "stranger"}, "key_spaces": ["elsewhere"]},
+    }
+    tokens = {f"{name}_token": {"file": world.folder / name} for name in ("read", "write")}
+    return tokens | {"services": services}

@@ -11,9 +11,10 @@ from aiohttp import web
 
 from streams.web.api.operation import all_operations
 from streams.web.server import admission, bounds
-from streams.web.server.access import Access, AccessSettings, Right
+from streams.web.server.access import Access, AccessSettings
 from streams.web.server.bounds import WebLimits
 from streams.web.server.call import FORWARDED
+from streams.web.server.credentials import Right
 from streams.web.server.dispatcher import bind, dispatcher_of
 from streams.web.server.file_limit import Capacity
 from streams.web.server.guard import Guard

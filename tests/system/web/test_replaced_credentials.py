@@ -14,7 +14,7 @@ from dwcp.certs.authority import Authority
 from dwcp.client.http import NodeAccess, NodeClient
 from dwcp.client.shared import Request
 from schemas.partitioning import partition_of
-from streams.web.server.access import Right
+from streams.web.server.credentials import Right
 from streams.web.server.dispatcher import dispatcher_of
 from tests.harness.cli import typed
 from tests.harness.simulated.nodes.on_sockets import SocketWorld

@@ -16,8 +16,9 @@ from aiohttp import web
 
 from streams.web.api.operation import all_operations
 from streams.web.server import admission, bounds
-from streams.web.server.access import Access, AccessSettings, Right, client_uri, rights_of
+from streams.web.server.access import Access, AccessSettings
 from streams.web.server.bounds import WebLimits
+from streams.web.server.credentials import Right, client_of, client_uris
 from streams.web.server.dispatcher import bind
 from streams.web.server.guard import Guard
 from tests.harness.certs import CLUSTER, Certificates
@@ -220,17 +221,17 @@ def client_context(ca: Path, cert: Path) -> ssl.SSLContext:
 
 
 def test_only_well_formed_uris_of_our_federation_give_rights() -> None:
-    good = [client_uri("a b", "x", right) for right in Right]
+    good = client_uris("a b", "x", Right)
     bad = [
-        client_uri("other", "x", Right.READ),
+        *client_uris("other", "x", [Right.READ]),
         "dwcp://a%20b/client/x",
         "dwcp://a%20b/client/x/read/more",
         "dwcp://a%20b/region/read/read",
         "dwcp://a%20b/client/x/admin",
         "other://a%20b/client/x/read",
     ]
-    assert rights_of(good, "a b") == set(Right)
-    assert rights_of(bad, "a b") == set()
+    assert client_of(good, "a b").rights == set(Right)
+    assert client_of(bad, "a b").rights == set()
 
 
 async def test_a_body_over_the_limit_is_refused_also_when_it_is_packed() -> None:
