@@ -311,6 +311,7 @@ _PLACES: Final = {
         "streams.web.server.admission:WAITING_MAX",
         "unauthenticated connections; the oldest is closed",
     ),
+    "http.services": ("dwcp.config.access:SERVICES_MAX", "entries of `web.services`"),
     "file.settings_bytes": (
         "dwcp.inputs.files:SETTINGS_BYTES_MAX",
         "configuration, key or secret file, unpacked",

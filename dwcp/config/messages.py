@@ -14,7 +14,8 @@ Location = tuple[int | str, ...]
 
 _SECRET_WORD: Final = "pass|pwd|token|secret|credential|jaas|api.?key|user.?info"  # noqa: S105
 _SECRET: Final = re.compile(
-    rf"{_SECRET_WORD}|pem$|store(\.key)?$|schema_registry\.url", re.IGNORECASE
+    rf"{_SECRET_WORD}|pem$|store(\.key)?$|schema_registry\.url|^web\.services(\.[^.]*)?$",
+    re.IGNORECASE,
 )
 # What follows `password=` in a text, or a key that lacks its colon or the space after that.
 _ASSIGNED: Final = re.compile(rf"(?is)((?:{_SECRET_WORD})[\w.-]{{0,40}}[ =:]).+")

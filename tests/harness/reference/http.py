@@ -8,7 +8,7 @@ from streams.service_logs import errors as log_errors
 from streams.state.live.plain_watches import TooManyWatchersError
 from streams.web.api.keys import WRITE_KEY, KeyRefusedError
 from streams.web.api.logs import AppendRequest
-from streams.web.api.operation import all_operations
+from streams.web.api.operation import Data, Permission, all_operations
 from streams.web.server import reasons
 from streams.web.server.statuses import status_of
 from streams.web.service_logs import refusal_status
@@ -104,8 +104,14 @@ def _published():
 
 
 def _routes():
-    summaries = {operation.name: operation.summary for operation in _published()}
-    return meanings_table("route", summaries, "purpose")
+    rows = ((f"`{one.name}`", _kind(one.permission), prose(one.summary)) for one in _published())
+    return table(("route", "kind", "purpose"), rows)
+
+
+def _kind(permission):
+    if isinstance(permission, Data):
+        return "data"
+    return "open" if permission is Permission.ANYBODY else "administration"
 
 
 def _route_notes():

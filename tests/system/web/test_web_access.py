@@ -15,6 +15,7 @@ import pytest
 from aiohttp import web
 
 from streams.web.api.operation import all_operations
+from streams.web.api.state import READ_ENTITY
 from streams.web.server import admission, bounds
 from streams.web.server.access import Access, AccessSettings
 from streams.web.server.bounds import WebLimits
@@ -40,7 +41,7 @@ class Server:
         self.slow, self.waiting = asyncio.Event(), 0
         self.app = web.Application(client_max_size=BODY_BYTES_MAX)
         for operation in all_operations():
-            if operation.path in ("/", "/ready"):
+            if operation.path in ("/", "/ready", READ_ENTITY.path):
                 bind(self.app, operation, lambda call: self.answer(call.request))
         for path in ("/state", "/table"):
             self.app.router.add_get(path, self.answer)
@@ -204,6 +205,20 @@ async def test_a_certificate_gives_the_rights_that_it_names(tmp_path: Path) -> N
             await server.ask("GET", "/state", ssl=client_context(authority.ca_path, stranger))
         with pytest.raises(aiohttp.ClientError):  # plain HTTP at an HTTPS port
             await Server(server.guard, f"http://{server.address}").ask("GET", "/state")
+
+
+async def test_the_certificate_of_a_service_opens_only_its_data(tmp_path):
+    authority = Certificates(tmp_path).authority
+    trust = server_context(authority.ca_path, authority.issue("iad", hosts=["127.0.0.1"]).path)
+    paths = ("/state/usage%2F1", "/state/flags%2F1", "/table")
+    expected = {
+        authority.issue_client("billing", ["data"], ["usage"]).path: [200, 403, 403],
+        authority.issue_client("reports", ["data"]).path: [200, 200, 403],
+    }
+    async with serving(AccessSettings(CLUSTER, {}, lambda: trust), context=trust) as server:
+        for certificate, statuses in expected.items():
+            context = client_context(authority.ca_path, certificate)
+            assert [(await server.ask("GET", path, ssl=context))[0] for path in paths] == statuses
 
 
 def server_context(ca: Path, cert: Path) -> ssl.SSLContext:
