@@ -90,7 +90,7 @@ Examples:
     "rights",
     multiple=True,
     type=click.Choice(["data", "read", "write"]),
-    help="data for a service, read and write for operators; may be repeated.",
+    help="Give a service data, and an operator read or write; may be repeated.",
 )
 @click.option(
     "--key-space",

@@ -139,7 +139,7 @@ async def test_a_service_cannot_pose_as_a_node(header):
         posing = bearer("billing", **{header: "east"})
         status, body = await east.node.request("POST", "/kv/usage/1", json=renewals, **posing)
 
-    assert (status, header in body["error"]["message"]) == (403, True)
+    assert (status, "only nodes forward" in body["error"]["message"]) == (403, True)
 
 
 async def test_versions_name_the_credential_at_the_owner_and_through_a_sibling():

@@ -12,7 +12,7 @@ from schemas.access_errors import ForbiddenError
 from schemas.partitioning import key_space_of
 from schemas.wording import shown_names
 from streams.web.api.operation import Data
-from streams.web.server.call import FORWARDED, REGION, Call
+from streams.web.server.call import REGION, Call
 from streams.web.server.credentials import Service
 
 RESOURCE_KEY_SPACES: Final = ("grants", "offers", "requests")
@@ -47,9 +47,8 @@ def require_data(service: Service, call: Call) -> None:
             f"{call.operation.name} is administration, and the service {service.name} may only use "
             f"data: send web.{name}_token, or a certificate with the right {name}"
         )
-    for header in (FORWARDED, REGION):
-        if header in call.request.headers:
-            raise ForbiddenError(f"only nodes send the header {header}: leave it out")
+    if call.is_forwarded or REGION in call.request.headers:
+        raise ForbiddenError("only nodes forward requests: leave out the header that says so")
 
 
 def require_key_spaces(service: Service, call: Call) -> None:

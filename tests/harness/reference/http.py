@@ -104,7 +104,7 @@ def _published():
 
 
 def _routes():
-    rows = ((f"`{one.name}`", _kind(one.permission), prose(one.summary)) for one in _published())
+    rows = ((f"`{one.name}`", _kind(one.permission), one.summary) for one in _published())
     return table(("route", "kind", "purpose"), rows)
 
 
