@@ -9,8 +9,8 @@ after signal N, 127 or 126 if it cannot be run).
 Options:
     --stop-timeout-s S  Seconds between SIGTERM and SIGKILL; 10 if not given.
     --report-pid        Write the command's pid and a newline to standard input, a socket.
-    --whole-group       Signals go to all processes of the command, and none of them stays behind
-                        when it was stopped. See `signal_command`.
+    --whole-group       Signals go to all processes of the command, and the guard ends only after
+                        the last of them, even if it may not kill that one. See `signal_command`.
     --detach            No leash: start the command in a session of its own, print its pid, end.
 
 An owner that forks without exec shares the leash with its children: it then ends with the last.
@@ -27,14 +27,28 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
 
 _LEASH = 0
 _READ_BYTES = 4096
 _PR_SET_PDEATHSIG = 1
+_PR_SET_CHILD_SUBREAPER = 36
 _CANNOT_RUN = 126
 _NOT_FOUND = 127
 _PASSED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 _SEARCHES_MAX = 10
+_LOOK_S = 0.5  # at processes whose end may not wake us
+
+
+class Process(NamedTuple):
+    """A process as Linux lists it."""
+
+    pid: int
+    name: str
+    is_zombie: bool
+    parent: int
+    group: int
+    session: int
 
 
 def guarded(command: Sequence[str], *options: str) -> list[str]:
@@ -88,6 +102,8 @@ def _guard(command: Sequence[str], options: argparse.Namespace) -> int:
     signal.set_wakeup_fd(wake_write, warn_on_full_buffer=False)
     for number in (*_PASSED_ON, signal.SIGCHLD):
         signal.signal(number, _note)
+    if options.whole_group:
+        _adopt_orphans()
     child = subprocess.Popen(  # noqa: S603 - running what it is given is its purpose
         command,
         stdin=subprocess.DEVNULL,
@@ -103,12 +119,13 @@ def _guard(command: Sequence[str], options: argparse.Namespace) -> int:
 
 
 def _watch(child: subprocess.Popen[bytes], wake_read: int, options: argparse.Namespace) -> int:
-    """Wait for the child; pass signals on; stop it when the leash ends."""
-    is_stopped = False
+    """Wait for the command; pass signals on; stop it when the leash ends."""
     watched = [_LEASH, wake_read]
     kill_at_s: float | None = None
-    while (code := child.poll()) is None:
-        wait_s = None if kill_at_s is None else max(0.0, kill_at_s - time.monotonic())
+    while _reap_command(child) if options.whole_group else child.poll() is None:
+        wait_s = None if child.returncode is None else _LOOK_S
+        if kill_at_s is not None:
+            wait_s = min(_LOOK_S, max(0.0, kill_at_s - time.monotonic()))
         ready, _, _ = select.select(watched, [], [], wait_s)
         asked = []
         if wake_read in ready:
@@ -117,83 +134,120 @@ def _watch(child: subprocess.Popen[bytes], wake_read: int, options: argparse.Nam
             watched.remove(_LEASH)
             asked.append(signal.SIGTERM)
         for number in asked:
-            if options.whole_group:
-                signal_command(child.pid, os.getpid(), number)
-            else:
-                child.send_signal(number)
+            _send(child, number, options)
         if asked and kill_at_s is None:
-            is_stopped = True
             kill_at_s = time.monotonic() + options.stop_timeout_s
+            if child.returncode == 0:  # what it left in the background has not finished its work
+                child.returncode = -asked[0]
         elif kill_at_s is not None and time.monotonic() >= kill_at_s:
-            if options.whole_group:
-                signal_command(child.pid, os.getpid(), signal.SIGKILL)
-            else:
-                _signal_group(child.pid, signal.SIGKILL)
-            kill_at_s = None
-    if is_stopped and options.whole_group:
-        signal_command(child.pid, os.getpid(), signal.SIGKILL)
-    return code
+            _send(child, signal.SIGKILL, options)
+            kill_at_s = time.monotonic() + _LOOK_S  # a survivor may start further processes
+    return child.wait()
+
+
+def _send(child: subprocess.Popen[bytes], number: int, options: argparse.Namespace) -> None:
+    if options.whole_group:
+        signal_command(child.pid, os.getpid(), number)
+    elif number == signal.SIGKILL:
+        _signal_group(child.pid, number)
+    else:
+        child.send_signal(number)
+
+
+def _reap_command(child: subprocess.Popen[bytes]) -> bool:
+    """Reap the command's ended processes, and tell whether any is left."""
+    try:
+        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+            if ended[0] == child.pid and child.returncode is None:
+                child.returncode = os.waitstatus_to_exitcode(ended[1])
+    except ChildProcessError:
+        # Only on Linux do orphans become our children.
+        return sys.platform != "linux" and exists(-child.pid)
+    return True
+
+
+def exists(pid: int) -> bool:
+    """Tell whether there is such a process, or such a group if `pid` is negative."""
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    except PermissionError:
+        pass
+    return True
 
 
 def signal_command(pid: int, guard_pid: int, number: int) -> None:
     """Signal the command's process group and, on Linux, the further ones that it has made.
 
-    A script's `timeout` makes one, for example. A session that the command has made, as a second
-    guard does, gets only the signals that its parent cannot pass on. A daemon that has left both
-    its parent and the session is out of reach, and so are another user's processes.
+    A script's `timeout` makes one, for example, and so does a daemon. What runs under a second
+    guard gets only the signals that cannot be passed on to it, or it would get SIGTERM twice.
+    Another user's processes may be out of reach.
     """
-    signalled: set[int] = set()
+    signalled = {guard_pid}
     # A process can make a group while we search, until it is halted.
     for _ in range(_SEARCHES_MAX if number in {signal.SIGSTOP, signal.SIGKILL} else 1):
-        groups = _groups_under(guard_pid, with_other_sessions=number not in _PASSED_ON)
-        new_groups = (groups | {pid}) - signalled
-        if not new_groups:
+        found = processes_under(guard_pid, with_other_guards=number not in _PASSED_ON)
+        # Once the command's own group is empty, a stranger can get its id.
+        groups = {process.group for process in found} if _has_process_list() else {pid}
+        if groups <= signalled:
             return
         # Older groups halt first and go on last, so that no shell sees its job halted.
-        for group in sorted(new_groups, reverse=number == signal.SIGCONT):
-            try:
-                _signal_group(group, number)
-            except PermissionError:
-                if group == pid:
-                    raise
-        signalled |= new_groups
+        for group in sorted(groups - signalled, reverse=number == signal.SIGCONT):
+            _signal_group(group, number)
+        signalled |= groups
 
 
-def _groups_under(guard_pid: int, *, with_other_sessions: bool) -> set[int]:
-    """Return the process groups of the session that the guard leads, except its own."""
-    members: list[int] = []
-    children: dict[int, list[int]] = {}
-    group_of: dict[int, int] = {}
-    for pid, parent, group, session in _processes():
-        group_of[pid] = group
-        if session == guard_pid:
-            members.append(pid)
-        elif with_other_sessions:
-            children.setdefault(parent, []).append(pid)
-    groups = set()
-    while members:
-        pid = members.pop()
-        groups.add(group_of[pid])
-        members += children.pop(pid, [])
-    return groups - {guard_pid}
+def processes_under(guard_pid: int, *, with_other_guards: bool) -> list[Process]:
+    """Return the guard's descendants, and what a killed guard has left in its session."""
+    unvisited: list[Process] = []
+    children: dict[int, list[Process]] = {}
+    for process in _processes():
+        if process.pid != guard_pid and guard_pid in (process.parent, process.session):
+            unvisited.append(process)
+        else:
+            children.setdefault(process.parent, []).append(process)
+    found = []
+    while unvisited:
+        process = unvisited.pop()
+        if with_other_guards or not _is_guard(process.pid):
+            found.append(process)
+            unvisited += children.pop(process.pid, [])
+    return sorted(found)
 
 
-def _processes() -> Iterator[tuple[int, int, int, int]]:
-    """Yield each process's id, parent, group and session; nothing outside Linux."""
-    if sys.platform != "linux" or os.path.realpath("/proc/self") != f"/proc/{os.getpid()}":
-        return  # the ids in another namespace's /proc are not ours
-    for pid in filter(str.isdigit, os.listdir("/proc")):  # noqa: PTH208 - pathlib loads slowly
-        try:
-            with open(f"/proc/{pid}/stat", "rb") as stat:  # noqa: PTH123
-                after_name = stat.read().rpartition(b")")[2]
-        except OSError:  # it has ended
-            continue
-        parent, group, session = map(int, after_name.split()[1:4])
-        yield int(pid), parent, group, session
+def _is_guard(pid: int) -> bool:
+    """Tell whether a process was started by `guarded`, of this installation or another."""
+    words = _process_file(pid, "cmdline").split(b"\0")
+    return words[1:3] == [b"-I", b"-S"] and words[3].endswith(b"/embedded/guard.py")
+
+
+def _has_process_list() -> bool:
+    """The ids in another namespace's /proc are not ours."""
+    return sys.platform == "linux" and os.path.realpath("/proc/self") == f"/proc/{os.getpid()}"
+
+
+def _processes() -> Iterator[Process]:
+    """Yield all processes; none outside Linux."""
+    names = os.listdir("/proc") if _has_process_list() else []  # noqa: PTH208 - pathlib loads slowly
+    for pid in map(int, filter(str.isdigit, names)):
+        before, _, after = _process_file(pid, "stat").rpartition(b")")
+        if after:
+            name = before.partition(b"(")[2].decode(errors="replace")
+            state, parent, group, session = after.split()[:4]
+            yield Process(pid, name, state == b"Z", int(parent), int(group), int(session))
+
+
+def _process_file(pid: int, name: str) -> bytes:
+    try:
+        with open(f"/proc/{pid}/{name}", "rb") as file:  # noqa: PTH123
+            return file.read()
+    except OSError:  # it has ended
+        return b""
 
 
 def _signal_group(group: int, number: int) -> None:
-    with contextlib.suppress(ProcessLookupError):
+    with contextlib.suppress(ProcessLookupError, PermissionError):
         os.killpg(group, number)
 
 
@@ -206,6 +260,14 @@ def _has_ended(leash: int) -> bool:
 
 def _note(_number: int, _frame: object) -> None:
     """Do nothing: the number goes through the wake-up descriptor."""
+
+
+def _adopt_orphans() -> None:
+    """On Linux, become the parent of each descendant whose own has ended, such as a daemon."""
+    if sys.platform == "linux":
+        import ctypes  # noqa: PLC0415 - only here
+
+        ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
 def _die_with_parent(parent_pid: int) -> Callable[[], None] | None:

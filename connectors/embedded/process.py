@@ -8,10 +8,11 @@ import socket
 from collections.abc import Sequence
 from typing import Any, Final, Self
 
-from connectors.embedded.guard import guarded, signal_command
+from connectors.embedded.guard import Process, exists, guarded, processes_under, signal_command
 
 _PID_BYTES_MAX: Final = 32
 _GUARD_MARGIN_S: Final = 2.0
+_LOOK_S: Final = 0.1
 
 
 class GuardedProcess:
@@ -34,6 +35,7 @@ class GuardedProcess:
         self._stop_timeout_s = timeout_s
         self._is_whole_group = is_whole_group
         self._is_suspended = False
+        self._is_overdue = False
         self.pid: Final = pid
         """Process id of the command itself, not of its guard."""
 
@@ -51,7 +53,7 @@ class GuardedProcess:
         Args:
             command: Program and arguments.
             stop_timeout_s: How long it may take to end after SIGTERM before SIGKILL, seconds.
-            is_whole_group: Stop all that the command has started, too.
+            is_whole_group: All that the command starts is part of it: stopped, and waited for.
             options: As for `asyncio.create_subprocess_exec`: `cwd`, `env`, `stdout`, `stderr`,
                 `pass_fds` and the like, but `stdin`, which is the leash.
 
@@ -104,6 +106,27 @@ class GuardedProcess:
         """Whether it stands still between `suspend` and `resume`."""
         return self._is_suspended
 
+    @property
+    def is_lingering(self) -> bool:
+        """Whether the command's first process has ended, or something has survived SIGKILL."""
+        return self._is_overdue or not exists(self.pid)
+
+    def processes(self) -> list[Process]:
+        """Return the command's living processes, where Linux lists them."""
+        found = processes_under(self._guard.pid, with_other_guards=True)
+        return [process for process in found if not process.is_zombie]
+
+    def may_suspend(self) -> bool:
+        """Tell whether all of the command's processes take our signals."""
+        for pid in [process.pid for process in self.processes()] or [self.pid]:
+            try:
+                os.kill(pid, 0)
+            except PermissionError:
+                return False
+            except ProcessLookupError:
+                pass
+        return True
+
     def suspend(self) -> None:
         """Halt the command's processes, in a way that it cannot ignore."""
         self._is_suspended = True
@@ -121,14 +144,17 @@ class GuardedProcess:
         if code < 0:
             # The guard itself was killed. Linux has ended the command then; others leave it to us.
             self._signal_group(signal.SIGKILL)
+            while self._is_whole_group and self.processes():  # noqa: ASYNC110 - not our children
+                await asyncio.sleep(_LOOK_S)
             return 128 - code
         return code
 
     async def stop(self) -> int:
         """End the command, in an orderly way if it lets itself; return its exit code.
 
-        Takes the stop time-out and a little more at most. More calls than one do no harm.
-        A suspended command is killed, and never runs again.
+        Takes the stop time-out and a little more at most, unless a whole group has a process that
+        we may not kill. More calls than one do no harm. A suspended command is killed, and never
+        runs again.
         """
         if self._is_suspended:
             self._signal_group(signal.SIGKILL)
@@ -137,9 +163,11 @@ class GuardedProcess:
             async with asyncio.timeout(self._stop_timeout_s + _GUARD_MARGIN_S):
                 return await self.wait()
         except TimeoutError:
+            self._is_overdue = True
             self._signal_group(signal.SIGKILL)
-            with contextlib.suppress(ProcessLookupError):
-                self._guard.kill()
+            if not self._is_whole_group:  # else only the guard can tell when the last has ended
+                with contextlib.suppress(ProcessLookupError):
+                    self._guard.kill()
             return await self.wait()
 
     def kill(self) -> None:

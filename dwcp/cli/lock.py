@@ -15,17 +15,19 @@ import click
 from connectors.embedded.process import GuardedProcess
 from connectors.timing import first_of
 from dwcp.cli.client import access_options, url_option
-from dwcp.cli.output import reports_errors
+from dwcp.cli.output import progress_console, reports_errors
 from dwcp.client.http import NodeAccess
 from dwcp.client.keys import key_commands
 from dwcp.client.shared import STOP_SHARE, ClientError, Lock, Locks, lock_key
 from schemas.consensus_errors import LockLostError
 from schemas.errors import ConfigError
+from schemas.wording import shown_names
 
 _Renew = Callable[[], Awaitable[object]]
 
 _INTERRUPTED: Final = 130
 _KILL_SHARE: Final = 0.8  # of the time that is left of a lease when it counts as lost
+_LOOK_S: Final = 1.0
 
 
 @click.group(
@@ -68,6 +70,9 @@ def run(
     DWCP_FENCE holds a fencing token, which increases with each holder. Pass it to the guarded
     resource, which should reject lower tokens. COMMAND is stopped if the lock is lost, and gets no
     standard input.
+
+    The lock is kept until all processes of COMMAND have ended, also those in the background. To
+    stop them, DWCP sends SIGTERM, and SIGKILL after about a quarter of the lease.
 
     Ctrl-Z suspends COMMAND too, and nothing renews the lease meanwhile. After `fg` or `bg`, COMMAND
     goes on if the lock is still held, and is killed otherwise. No other suspension, such as by
@@ -116,23 +121,56 @@ async def _run_while_held(
             )
         except OSError as error:
             raise ConfigError("COMMAND", command[0], f"cannot run it ({error})") from error
+        reporting = asyncio.create_task(_report_lingering(process, held))
         try:
-            while process.exit_code is None and not held.lost.is_set():
-                await first_of(process.wait(), held.lost.wait(), ctrl_z.is_pressed.wait())
-                if ctrl_z.is_pressed.is_set():
-                    process.suspend()
-                    ctrl_z.suspend_us()
-                    await _resume_if_held(process, held, renew)
+            return await _follow(process, held, renew, ctrl_z)
         except asyncio.CancelledError:  # a signal to us is one to the command
             await _resume_if_held(process, held, renew)
             return await process.stop()
-        if process.exit_code is not None:
-            return await process.wait()
-        was_suspended = process.is_suspended
-        await process.stop()
+        finally:
+            reporting.cancel()
+
+
+async def _follow(process: GuardedProcess, held: Lock, renew: _Renew, ctrl_z: "_CtrlZ") -> int:
+    """Wait for the command's exit code; stop it and raise LockLostError if the lock is lost."""
+    while process.exit_code is None and not held.lost.is_set():
+        await first_of(process.wait(), held.lost.wait(), ctrl_z.is_pressed.wait())
+        if not ctrl_z.is_pressed.is_set():
+            continue
+        ctrl_z.is_pressed.clear()
+        if process.may_suspend():
+            process.suspend()
+            ctrl_z.suspend_us()
+            await _resume_if_held(process, held, renew)
+        else:
+            _say(f"not suspended: another user's process would run on without {held.key}")
+    if process.exit_code is not None:
+        return await process.wait()
+    was_suspended = process.is_suspended
+    await process.stop()
     if was_suspended:
         raise LockLostError(f"{held.key} was lost while the command was suspended: it was killed")
     raise LockLostError(f"{held.key} was not renewed in time: the command was stopped")
+
+
+async def _report_lingering(process: GuardedProcess, held: Lock) -> None:
+    """Say why we do not exit, and again if the lock is lost meanwhile."""
+
+    def say(outcome: str) -> None:
+        names = [f"{one.pid} ({one.name})" for one in process.processes()]
+        _say(f"{held.key} {outcome}: {shown_names(names) or 'their ids are hidden'}")
+
+    while not process.is_lingering:  # noqa: ASYNC110 - only the guard hears of it
+        await asyncio.sleep(_LOOK_S)
+    await asyncio.sleep(_LOOK_S)  # most end in a moment
+    if not held.lost.is_set():
+        say("is kept until the command's remaining processes have ended")
+    await held.lost.wait()
+    say("is lost, but processes of the command still run")
+
+
+def _say(text: str) -> None:
+    progress_console.print(f"dwcp: {text}")
 
 
 async def _resume_if_held(process: GuardedProcess, held: Lock, renew: _Renew) -> None:
@@ -167,7 +205,6 @@ class _CtrlZ:
 
     def suspend_us(self) -> None:
         """Let it take its usual effect, and return after the shell's `fg` or `bg`."""
-        self.is_pressed.clear()
         self._loop.remove_signal_handler(signal.SIGTSTP)
         signal.raise_signal(signal.SIGTSTP)
         self._loop.add_signal_handler(signal.SIGTSTP, self.is_pressed.set)

@@ -5,6 +5,7 @@ import contextlib
 import os
 import pty
 import shlex
+import shutil
 import signal
 import sys
 from collections.abc import AsyncIterator, Sequence
@@ -59,8 +60,118 @@ async def test_nothing_that_a_command_started_outlives_its_lock(nodes: list[WebN
     assert shown["groups"][0]["locks"] == []
 
 
-def lock_run(name: str, url: str) -> list[str]:
-    return [sys.executable, "-m", "dwcp", "lock", "run", name, "--url", url, "--"]
+def lock_run(name: str, url: str, *options: str) -> list[str]:
+    return [sys.executable, "-m", "dwcp", "lock", "run", name, "--url", url, *options, "--"]
+
+
+# Prints its pid. Each SIGTERM adds a line to `ended`, after a moment to tidy up.
+TIDY_PROGRAM = """
+import os, signal, time
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+print(os.getpid(), flush=True)
+is_asked = signal.sigtimedwait({signal.SIGTERM}, 60)
+while is_asked:
+    time.sleep(0.5)
+    print("tidy", file=open("ended", "a"), flush=True)
+    is_asked = signal.sigtimedwait({signal.SIGTERM}, 0)
+"""
+TIDY = shlex.join([sys.executable, "-ISc", TIDY_PROGRAM])
+# Root without this capability may not signal another user, as after `sudo -u`.
+MAY_NOT_KILL = ["setpriv", "--bounding-set=-kill", "--inh-caps=-kill"]
+AS_NOBODY = "setpriv --reuid=65534 sh -c 'echo $$; exec sleep 60'"
+NEEDS_ROOT = pytest.mark.skipif(
+    os.geteuid() != 0 or not shutil.which("setpriv"), reason="needs root and setpriv"
+)
+
+
+@contextlib.asynccontextmanager
+async def job(words: Sequence[str], script: str, folder: Path):
+    """Run a script that prints a pid; yield DWCP's process and that pid."""
+    pipes = {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.PIPE}
+    process = await asyncio.create_subprocess_exec(
+        *words, "sh", "-c", script, cwd=folder, env=CURRENT.env, **pipes
+    )
+    pid = int(await process.stdout.readline())
+    try:
+        yield process, pid
+    finally:
+        if is_running(pid):
+            os.kill(pid, signal.SIGKILL)
+        await process.communicate()
+
+
+async def is_locked(node: WebNode) -> bool:
+    return bool((await node.get("/consensus"))[1]["groups"][0]["locks"])
+
+
+async def next_note(process: asyncio.subprocess.Process) -> str:
+    return (await asyncio.wait_for(process.stderr.readline(), 20)).decode()
+
+
+@pytest.mark.parametrize(
+    ("script", "cause", "code"),
+    [
+        ("{tidy}; exit", signal.SIGTERM, 143),
+        ("setsid {tidy} & wait", signal.SIGTERM, 143),
+        ("{second_lock} {tidy}; exit", signal.SIGTERM, 143),
+        ("{tidy}; exit", signal.SIGKILL, -signal.SIGKILL),
+        ("(setsid {tidy} &); sleep 60", "lost lease", 3),
+    ],
+)
+async def test_a_script_s_program_gets_one_sigterm_and_its_time(
+    nodes, tmp_path, script, cause, code
+):
+    url = nodes[0].url
+    script = script.format(tidy=TIDY, second_lock=shlex.join(lock_run("second", url)))
+    async with job(lock_run("backup", url, "--ttl-s", "12"), script, tmp_path) as (process, pid):
+        if cause == "lost lease":
+            await nodes[0].post("/kv/locks/backup", {"value": "the next holder"})
+        else:
+            process.send_signal(cause)
+        await until(lambda: process.returncode is not None, 20, "the end of DWCP")
+
+        assert cause == signal.SIGKILL or not is_running(pid)
+        await until(lambda: not is_running(pid), 20, "the program's end")
+        assert ((tmp_path / "ended").read_text(), process.returncode) == ("tidy\n", code)
+
+
+@pytest.mark.parametrize(
+    ("script", "is_interrupted", "code"),
+    [(f"{TIDY} & exit 7", False, 7), (f"setsid {TIDY} &", True, 143)],
+    ids=["background", "daemon"],
+)
+async def test_what_a_script_leaves_behind_keeps_the_lock(
+    nodes, tmp_path, script, is_interrupted, code
+):
+    async with job(lock_run("backup", nodes[0].url), script, tmp_path) as (process, pid):
+        note = await next_note(process)
+        assert "locks/backup is kept until" in note
+        assert f"{pid} (python" in note
+        assert await is_locked(nodes[0])
+
+        os.kill(process.pid if is_interrupted else pid, signal.SIGTERM)
+
+        assert await process.wait() == code
+        assert (tmp_path / "ended").exists()
+        assert not await is_locked(nodes[0])
+
+
+@NEEDS_ROOT
+@pytest.mark.parametrize("script", [f"exec {AS_NOBODY}", f"{AS_NOBODY}; exit"])
+async def test_a_process_that_cannot_be_signalled_keeps_the_lock(nodes, tmp_path, script):
+    words = [*MAY_NOT_KILL, *lock_run("backup", nodes[0].url, "--ttl-s", "3")]
+    async with job(words, script, tmp_path) as (process, pid):
+        process.send_signal(signal.SIGTSTP)
+        assert "not suspended" in await next_note(process)
+
+        process.terminate()
+        assert f"have ended: {pid} (sleep)" in await next_note(process)
+        await pause_s(3)  # a whole lease, and beyond the time to kill
+        assert await is_locked(nodes[0])
+
+        await nodes[0].post("/kv/locks/backup", {"value": "the next holder"})
+        assert f"is lost, but processes of the command still run: {pid}" in await next_note(process)
+        assert process.returncode is None
 
 
 # A script's `timeout` moves itself and its command into a new process group.
