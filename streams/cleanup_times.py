@@ -8,7 +8,7 @@ import math
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from connectors.kafka.admin.topic_risks import POLICY, limit_of, policies
+from connectors.kafka.admin.topic_risks import MAX_LAG, MIN_LAG, POLICY, SEGMENT, limit_of, policies
 from connectors.log import TopicDescription
 from schemas.errors import LogError
 from schemas.safe_text import safe_text
@@ -17,8 +17,6 @@ from streams import topics
 Described = TopicDescription | LogError | None
 """A result of `Log.inspect_topics`; None for a topic that was missing."""
 
-_SEGMENT: Final = "segment.ms"
-_MAX_LAG: Final = "max.compaction.lag.ms"
 _RETENTION: Final = "retention.ms"
 _MARGIN: Final = 13 / 12  # for clocks that differ, and for copies that lag
 _LAST_DATE_S: Final = 253_402_300_799  # the end of the year 9999
@@ -56,7 +54,7 @@ def expiry(name: str, topic: Described, now_s: float, *, is_replaced: bool) -> R
     if "delete" not in in_force:
         return RemovalDate(None, f"the topic's {POLICY} removes nothing")
     # Kafka deletes a segment when its newest record has expired.
-    return _after(topic, (_RETENTION, _SEGMENT), now_s)
+    return _after(topic, (_RETENTION, SEGMENT), now_s)
 
 
 def latest_s(times_s: Iterable[int | None]) -> int | None:
@@ -67,13 +65,13 @@ def latest_s(times_s: Iterable[int | None]) -> int | None:
 
 def segment_s(topic: Described) -> float:
     """Return how long after a record another one closes its segment in a compacted topic."""
-    shortest_s = min(_limit_s(topic, _SEGMENT), _limit_s(topic, _MAX_LAG))
+    shortest_s = min(_limit_s(topic, SEGMENT), _limit_s(topic, MAX_LAG))
     return _MARGIN * (shortest_s if shortest_s < math.inf else topics.SEGMENT_MS / 1_000)
 
 
 def compaction_s(topic: Described) -> float:
     """Return how long after a record Kafka has to compact it; without a limit, `segment_s`."""
-    lag_s = _limit_s(topic, _MAX_LAG)
+    lag_s = _limit_s(topic, MAX_LAG)
     return _MARGIN * lag_s if lag_s < math.inf else segment_s(topic)
 
 
@@ -84,13 +82,29 @@ def _compaction_expiry(
         return RemovalDate(None, "the topic is compacted, and keeps a record until it is replaced")
     if not _is_closed_by_dwcp(name):
         return RemovalDate(None, "Kafka compacts the topic only after later writes")
-    return _after(topic, (_MAX_LAG,), now_s, _MARGIN)
+    # A later change of the brokers' default can put the minimum above the maximum.
+    min_lag_s = limit_of(topic.effective_settings.get(MIN_LAG, "0")) / 1_000
+    lag = MIN_LAG if min_lag_s > _limit_s(topic, MAX_LAG) else MAX_LAG
+    date = _after(topic, (lag,), now_s, _MARGIN)
+    if date.gone_by_s is not None and _may_stay_open(name, topic):
+        return RemovalDate(None, "this copy has long segments, so Kafka may wait for later writes")
+    return date
+
+
+def _may_stay_open(name: str, topic: TopicDescription) -> bool:
+    """Tell whether a topic is a copy of merged entities that may get its closing record too soon.
+
+    The source writes one, by its own settings: usually after an hour. A copy that a policy has
+    given segments of four hours takes that record into the same segment.
+    """
+    is_merged = name.endswith(topics.MERGED) or bool(topics.table_of(name))
+    is_slow = segment_s(topic) > _MARGIN * topics.SOON_MS / 1_000
+    return is_merged and is_slow and not topics.is_own(name)
 
 
 def _is_closed_by_dwcp(name: str) -> bool:
     """Tell whether nodes close the segments of a topic, or of the one that it is a copy of."""
-    own = (topics.KEYS, topics.MERGED, topics.SNAPSHOTS, topics.LOG_SNAPSHOTS)
-    return bool(topics.table_of(name)) or f".{name}".endswith(tuple(f".{topic}" for topic in own))
+    return topics.compaction_lag_ms(name) is not None
 
 
 def _after(

@@ -52,6 +52,7 @@ _WANTED_MS: Final = _HOUR_MS  # who is not there to hear it sends whole document
 # read all snapshots of a week. Larger than the largest record, as Kafka wants it.
 _SNAPSHOT_SEGMENT_BYTES: Final = 32 << 20
 SEGMENT_MS: Final = _HOUR_MS // 6
+SOON_MS: Final = _HOUR_MS  # until Kafka compacts keys and merged entities
 _COMPACTED: Final = {
     "cleanup.policy": "compact",
     "segment.bytes": str(_SNAPSHOT_SEGMENT_BYTES),
@@ -62,7 +63,7 @@ _DAY_MS: Final = 24 * _HOUR_MS
 # For topics with tombstones: a reader that misses one keeps what was deleted.
 _WITH_DELETES: Final = _COMPACTED | {"delete.retention.ms": str(_DAY_MS)}
 # What was deleted goes soon. Kafka refuses this if the brokers' minimum lag is longer.
-_SOON_COMPACTED: Final = {"min.compaction.lag.ms": "0", "max.compaction.lag.ms": str(_HOUR_MS)}
+_SOON_COMPACTED: Final = {"min.compaction.lag.ms": "0", "max.compaction.lag.ms": str(SOON_MS)}
 # Else a large topic keeps what was erased until a tenth of it has been written again.
 _DAILY_COMPACTED: Final = {"max.compaction.lag.ms": str(_DAY_MS)}
 _ANY_SIZE: Final = {"retention.bytes": "-1"}  # the brokers' limit would apply besides the time
@@ -156,6 +157,16 @@ def is_own(topic: str) -> bool:
 def table_of(topic: str) -> str:
     """Return the table whose output a topic is, or a copy of it over any regions; else empty."""
     return f".{topic}".partition(f".{TABLES}")[2]
+
+
+def compaction_lag_ms(topic: str) -> int | None:
+    """Return how soon erased data should leave a compacted topic of ours, or a copy of it.
+
+    That is for those with subjects' data or keys. For any other name it is None.
+    """
+    if table_of(topic) or f".{topic}".endswith((f".{KEYS}", f".{MERGED}")):
+        return SOON_MS
+    return _DAY_MS if f".{topic}".endswith((f".{SNAPSHOTS}", f".{LOG_SNAPSHOTS}")) else None
 
 
 @cache

@@ -10,7 +10,7 @@ from typing import Any, Final
 import click
 
 from dwcp.cli.client import asks_node
-from dwcp.cli.erase_report import print_erasure, print_id_forms, print_remains
+from dwcp.cli.erase_report import print_erasure, print_id_forms, print_remains, unbounded_keys
 from dwcp.cli.output import FAILED, console, emit_json
 from dwcp.client.http import NodeAccess, get_json, get_lines, post_json
 from schemas.errors import NodeError
@@ -61,7 +61,8 @@ def erase(  # noqa: PLR0913 - its options
     SUBJECT is an id such as patients/17. The request is stored, and each region carries it out,
     also one that is away now. Each then searches its topics for unencrypted data.
 
-    Exit code 1: readable data remains, a search did not finish, or a region has not confirmed.
+    Exit code 1: readable data remains, a search did not finish, a region has not confirmed, or a
+    topic may keep the destroyed keys for ever.
     With --dry-run: readable data or an encryption key remains, or a search did not finish.
     In both cases also if SUBJECT names a table, but cannot be the id of one of its rows.
     """
@@ -81,7 +82,7 @@ def erase(  # noqa: PLR0913 - its options
         print_erasure(found, is_pending=asyncio.run(_is_pending_here(found, url, access)))
         print_id_forms(found)
     failures = ("left", "waiting", "readable", "unsearched", "id_forms")
-    if unread or any(found[key] for key in failures):
+    if unread or unbounded_keys(found) or any(found[key] for key in failures):
         raise SystemExit(FAILED)
 
 

@@ -4,12 +4,20 @@ import math
 import time
 from typing import Any
 
+from connectors.kafka.admin.topic_risks import MAX_LAG
 from dwcp.cli.output import console
 from schemas.partitioning import key_space_of
 from schemas.wording import counted
 from streams import topics
 
 Json = dict[str, Any]
+
+
+def unbounded_keys(report: Json) -> list[Json]:
+    """Return the rows of keys whose topics have no known time by which Kafka compacts them."""
+    rows = (*report["stored_keys"], *report["unsearched_keys"])
+    # A node of 0.8.0 tells that only in words.
+    return [row for row in rows if row.get("is_unbounded", MAX_LAG in row.get("no_date", ""))]
 
 
 def print_erasure(report: Json, *, is_pending: bool) -> None:
@@ -42,6 +50,9 @@ def print_remains(report: Json) -> None:
         _print_expiry(row)
     for row in report["unsearched_keys"]:
         console.print(f"encryption keys may remain: {_place(row)}: {row['reason']}")
+    if places := dict.fromkeys(map(_place, unbounded_keys(report))):
+        console.print(f"destroyed keys may stay for ever: {', '.join(places)}", style="red")
+        console.print(f"limit {MAX_LAG} there: `dwcp status` gives the command")
     for row in report["readable"]:
         console.print(
             f"still readable in {row['region']}: {row['topic']} partition {row['partition']}, "

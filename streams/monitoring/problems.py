@@ -116,7 +116,7 @@ class ProblemKind(StrEnum):
     """MirrorMaker's heartbeats or checkpoints cannot be written."""
     RETENTION_RISK = auto()
     """Warning: Retention may delete uncopied records within 6 hours, or the settings of one of
-    DWCP's topics could lose records."""
+    DWCP's topics could lose records or keep erased ones."""
     SOURCE_DOWN = auto()
     """No broker of a source answers."""
     SOURCE_UNVERIFIED = auto()

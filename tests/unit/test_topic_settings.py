@@ -5,6 +5,7 @@ import pytest
 from connectors.kafka.admin.topic_settings import negotiate, negotiate_creation
 from connectors.log import MANAGED_BYTES_MAX
 
+HOUR_MS = 3_600_000
 WANTED = {"a.x": "1", "b.x": "1", "c.x": "1", "d.x": "1"}
 POLICIES = {
     "names the setting": (lambda s: "b.x" in s and "Unknown name: b.x.", {"b.x"}),
@@ -38,3 +39,16 @@ async def test_only_a_new_topic_falls_back_to_the_message_size_of_managed_cluste
         {"max.message.bytes": str(MANAGED_BYTES_MAX)},
         {"max.message.bytes": "too large"},
     )
+
+
+@pytest.mark.parametrize(("least_hours", "hours"), [(5, 6), (6, 6), (100, 168), (721, None)])
+@pytest.mark.parametrize("name", ["max.compaction.lag.ms", "segment.ms"])
+async def test_a_new_topic_gets_the_next_longer_time_that_is_allowed(name, least_hours, hours):
+    async def validate(settings):
+        is_short = name in settings and int(settings[name]) < least_hours * HOUR_MS
+        return "not in your plan" if is_short else None
+
+    accepted, refused = await negotiate_creation({"a.x": "1", name: "600000"}, validate)
+
+    assert accepted == {"a.x": "1"} | ({name: str(hours * HOUR_MS)} if hours else {})
+    assert refused.keys() == {name}

@@ -12,16 +12,21 @@ MIN_IN_SYNC: Final = "min.insync.replicas"
 UNCLEAN: Final = "unclean.leader.election.enable"
 TOMBSTONE_MS: Final = "delete.retention.ms"
 SIZE_LIMIT: Final = "max.message.bytes"
+MAX_LAG: Final = "max.compaction.lag.ms"
+MIN_LAG: Final = "min.compaction.lag.ms"
+SEGMENT: Final = "segment.ms"
 _LIMITS: Final = {"delete": ("retention.ms", "retention.bytes"), "compact": (TOMBSTONE_MS,)}
 # Kafka's lowest defaults. DWCP asks for more on some topics, but works with these.
 _ENOUGH: Final = {TOMBSTONE_MS: 86_400_000, SIZE_LIMIT: 1_000_000}
-_UNLIMITED: Final = 1 << 62  # operators also write the largest integer for -1
+# Operators also write the largest integer for -1, and Redpanda stores it as this many milliseconds.
+_UNLIMITED: Final = 9_223_372_036_854
 COSTS: Final[Mapping[str, str]] = {
     POLICY: "Kafka removes records that are still needed",
     "retention.ms": "Kafka deletes records after that time",
     "retention.bytes": "Kafka deletes the oldest records of a larger partition",
     TOMBSTONE_MS: "a consumer that is away for longer misses deletes",
     SIZE_LIMIT: "a larger record cannot be written",
+    MAX_LAG: "Kafka may keep erased data for ever; any limit that it allows will do",
     MIN_IN_SYNC: "a broker's loss can lose records",
     UNCLEAN: "an election can lose records",
 }
@@ -50,6 +55,8 @@ def risks_of(spec: TopicSpec, topic: TopicDescription) -> Iterator[Risk]:
     for name in sorted(limits & spec.settings.keys() & found.keys()):
         if not is_enough(name, found[name], spec.settings[name]):
             yield Risk(name, found[name], spec.settings[name])
+    if MAX_LAG in spec.settings:
+        yield from erasure_risks(spec.settings[MAX_LAG], topic)
     if topic.replication_factor == 1:  # there is no follower that could lag
         return
     needed = majority(topic.replication_factor)
@@ -57,6 +64,14 @@ def risks_of(spec: TopicSpec, topic: TopicDescription) -> Iterator[Risk]:
         yield Risk(MIN_IN_SYNC, found[MIN_IN_SYNC], str(needed))
     if found.get(UNCLEAN) == "true":
         yield Risk(UNCLEAN, "true", "false")
+
+
+def erasure_risks(wanted_lag_ms: str, topic: TopicDescription) -> Iterator[Risk]:
+    """Yield a risk unless Kafka says that it compacts a topic within some time, however long."""
+    found = topic.effective_settings
+    if limit_of(found.get(MAX_LAG, "-1")) == math.inf:
+        needed = max(wanted_lag_ms, found.get(MIN_LAG, "0"), key=limit_of)  # Kafka refuses less
+        yield Risk(MAX_LAG, found.get(MAX_LAG, "unknown"), needed)
 
 
 def is_enough(name: str, found: str, wanted: str) -> bool:

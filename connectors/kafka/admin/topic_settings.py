@@ -11,6 +11,7 @@ from aiokafka import errors
 from aiokafka.admin.config_resource import ConfigResourceType
 from aiokafka.protocol.admin import AlterConfigsRequest
 
+from connectors.kafka.admin.topic_risks import MAX_LAG, SEGMENT, SIZE_LIMIT, limit_of
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.errors import log_error
 from connectors.kafka.protocol.error_codes import broker_error, explain
@@ -40,6 +41,7 @@ SETTINGS_REFUSED: Final = frozenset(
         errors.InvalidRequestError,
     )
 )
+_LONGER_TIMES_MS: Final = tuple(hours * 3_600_000 for hours in (1, 2, 4, 6, 12, 24, 72, 168, 720))
 _WARNED: Final = WeakSet[Cluster]()
 
 Changes = Mapping[str, str | None]
@@ -157,14 +159,27 @@ async def negotiate(wanted: Changes, validate: Validate) -> tuple[Changes, Refus
 async def negotiate_creation(
     wanted: Changes, validate: Validate
 ) -> tuple[Changes, RefusedSettings]:
-    """As `negotiate`, with a second try for a new topic's `max.message.bytes`."""
+    """As `negotiate`, but a new topic gets the nearest allowed value of a refused limit.
+
+    Such a setting still counts as refused. For example, if a policy demands a compaction lag of
+    five hours or more, one hour becomes six. The brokers' default would be no limit at all.
+    """
     accepted, refused = await negotiate(wanted, validate)
-    size = wanted.get("max.message.bytes") or ""
-    if "max.message.bytes" in refused and size.isdecimal() and int(size) > MANAGED_BYTES_MAX:
-        bounded = {**accepted, "max.message.bytes": str(MANAGED_BYTES_MAX)}
-        if not await validate(bounded):
-            return bounded, refused
+    for name in (SIZE_LIMIT, MAX_LAG, SEGMENT):
+        for value in _substitutes(name, wanted[name] or "") if name in refused else ():
+            with_substitute = {**accepted, name: str(value)}
+            if not await validate(with_substitute):
+                accepted = with_substitute
+                break
     return accepted, refused
+
+
+def _substitutes(name: str, refused_value: str) -> list[int]:
+    """Return the values to try for a limit, the best first."""
+    if name == SIZE_LIMIT:
+        is_larger = refused_value.isdecimal() and int(refused_value) > MANAGED_BYTES_MAX
+        return [MANAGED_BYTES_MAX] if is_larger else []
+    return [time_ms for time_ms in _LONGER_TIMES_MS if time_ms > limit_of(refused_value)]
 
 
 async def _accepted_part(wanted: Changes, validate: Validate) -> dict[str, str | None]:

@@ -1,15 +1,16 @@
-"""Warns while Kafka could delete or lose records of the topics that a node uses.
+"""Warns while Kafka could lose records of the topics that a node uses, or keep erased ones.
 
 It alters no topic. It looks again and again, because a default of the brokers may change.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import Final
 
 import structlog
 
-from connectors.kafka.admin.topic_risks import alter_command, risks_of
+from connectors.kafka.admin.topic_risks import POLICY, Risk, alter_command, erasure_risks, risks_of
 from connectors.log import TopicDescription, TopicSpec
 from connectors.retries import Retries
 from connectors.supervisor import running
@@ -19,13 +20,22 @@ from dwcp.node.preparation import NODE_TOPICS
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogError, TopicMismatchError
 from streams.monitoring.problems import Problem, ProblemKind, Severity
-from streams.topics import MERGED, TopicSettings, is_own, log_specs, merged_spec, topic_specs
+from streams.topics import (
+    MERGED,
+    TopicSettings,
+    compaction_lag_ms,
+    is_own,
+    log_specs,
+    merged_spec,
+    topic_specs,
+)
 
 log = structlog.get_logger(__name__)
 
 INTERVAL_S: Final = 60.0  # by default, Kafka applies retention every five minutes
 
 Descriptions = Mapping[str, TopicDescription | LogError]
+FindRisks = Callable[[TopicDescription], Iterator[Risk]]
 
 
 class OwnTopicsModule(Module):
@@ -54,13 +64,15 @@ class OwnTopicsModule(Module):
         await retries.repeat(self._check, INTERVAL_S)
 
     async def _check(self) -> None:
-        specs = self._specs()
-        described = await self._node.log.inspect_topics([spec.name for spec in specs])
+        existing = await self._node.log.list_topics()
+        checks: dict[str, FindRisks] = {s.name: partial(risks_of, s) for s in self._specs()}
+        checks |= _copy_checks(existing)
+        described = await self._node.log.inspect_topics([*checks])
         if MERGED in described and not await self._is_ours(described[MERGED]):
             del described[MERGED]  # its publishers say why, and it is nothing to alter
         problems = [
-            *_setting_problems(specs, described, self._node.client["bootstrap_servers"]),
-            *await self._replica_problems(),
+            *_setting_problems(checks, described, self._node.client["bootstrap_servers"]),
+            *await self._replica_problems(existing),
         ]
         for problem in problems:
             if problem not in self._problems:
@@ -82,11 +94,11 @@ class OwnTopicsModule(Module):
             self._merged_id = merged.info.topic_id
         return True
 
-    async def _replica_problems(self) -> list[Problem]:
+    async def _replica_problems(self, existing: Collection[str]) -> list[Problem]:
         """Mirror topics get a command of their own, because it may copy much more."""
         node = self._node
         bootstrap = node.client["bootstrap_servers"]
-        own = {*filter(is_own, await node.log.list_topics())}
+        own = {*filter(is_own, existing)}
         if configured := node.config.state.replication_factor:
             layout = await node.log.replica_layout(own)
             return [*configured_problems(layout, own, configured, bootstrap)]
@@ -107,18 +119,33 @@ class OwnTopicsModule(Module):
         return [*checked, *(merged_spec(settings, name) for name in outputs)]
 
 
+def _copy_checks(existing: Collection[str]) -> dict[str, FindRisks]:
+    """Return a check for each copy of another region's topic that an erasure relies on."""
+    return {
+        name: partial(_copy_risks, lag_ms)
+        for name in sorted(existing)
+        if (lag_ms := compaction_lag_ms(name)) and not is_own(name)
+    }
+
+
+def _copy_risks(wanted_lag_ms: int, copy: TopicDescription) -> Iterator[Risk]:
+    """Leave its other settings to the mirror."""
+    if "compact" in copy.effective_settings.get(POLICY, "compact"):
+        yield from erasure_risks(str(wanted_lag_ms), copy)
+
+
 def _setting_problems(
-    specs: Collection[TopicSpec], described: Descriptions, bootstrap: str
+    checks: Mapping[str, FindRisks], described: Descriptions, bootstrap: str
 ) -> Iterator[Problem]:
-    for spec in specs:
-        topic = described.get(spec.name)
+    for name, find_risks in checks.items():
+        topic = described.get(name)
         if isinstance(topic, LogError):
-            cause = f"{spec.name} has settings that could not be read: {topic}"
+            cause = f"{name} has settings that could not be read: {topic}"
             yield _warning(cause, "check that topic, and this node's permissions")
-        elif topic is not None and (risks := [*risks_of(spec, topic)]):
-            cause = f"{spec.name} has {' and '.join(map(str, risks))}"
+        elif topic is not None and (risks := [*find_risks(topic)]):
+            cause = f"{name} has {' and '.join(map(str, risks))}"
             needed = {risk.name: risk.needed for risk in risks}
-            yield _warning(cause, f"run {alter_command(spec.name, needed, bootstrap)}")
+            yield _warning(cause, f"run {alter_command(name, needed, bootstrap)}")
 
 
 def _warning(cause: str, remedy: str) -> Problem:

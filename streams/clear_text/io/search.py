@@ -14,7 +14,7 @@ from connectors.records import records_until
 from schemas.errors import EventError, LogError
 from schemas.partitioning import key_space_of
 from schemas.writer_schemas import WriterSchema
-from streams.cleanup_times import Described, RemovalDate
+from streams.cleanup_times import Described, RemovalDate, expiry
 from streams.clear_text.places import Places
 from streams.clear_text.remains import OWN_TOPICS, is_readable, subjects_in
 from streams.clear_text.rows import RowFinder
@@ -161,13 +161,17 @@ class RemainsSearch:
                 return False
             return wanted.has_hash(subject_hash)
 
-        names = [
-            name for name in sorted(await self._log.list_topics()) if name.endswith(KEYS_TOPIC)
-        ]
+        existing = sorted(await self._log.list_topics())
+        names = [name for name in existing if f".{name}".endswith(f".{KEYS_TOPIC}")]
         stored, unsearched = await self._search_topics(names, is_wanted, deadline)
         for topic, count in unread.items():
             reason = f"{count:,} record(s) need a master key that the node lacks"
             unsearched.append(_unsearched(self._region, topic, reason))
+        for row in (*stored, *unsearched):
+            # Not the row's own date: a copy that is a moment behind has none yet.
+            described = await self._describe(row["topic"])
+            date = expiry(row["topic"], described, time.time(), is_replaced=True)
+            row["is_unbounded"] = date.gone_by_s is None
         return stored, unsearched
 
     async def _key_schemas(self, table: str) -> list[WriterSchema]:

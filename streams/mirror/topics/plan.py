@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
-from connectors.kafka.admin.topic_risks import alter_command
+from connectors.kafka.admin.topic_risks import MAX_LAG, alter_command
 from connectors.log import (
     KEPT_AS_SHIPPED,
     MANAGED_BYTES_MAX,
@@ -38,9 +38,10 @@ from streams.mirror.model.retention import (
     may_keep_less,
 )
 from streams.mirror.model.source_topic import MAX_BYTES, SourceTopic
-from streams.mirror.rules.naming import target_name
+from streams.mirror.rules.naming import is_control, target_name
 from streams.mirror.rules.patterns import Pattern
 from streams.mirror.rules.rule import BATCH_BYTES_MAX, SAFEGUARDS, Rule
+from streams.topics import compaction_lag_ms
 
 # They change timestamps, refuse records, or speak of one cluster's brokers.
 _NEVER_COPIED: Final = (
@@ -211,6 +212,8 @@ def _copied_settings(rule: Rule, source: SourceTopic) -> dict[str, str]:
     settings = dict(source.info.settings if source.own_settings is None else source.own_settings)
     if rule.defaults_from:
         settings = _copied_defaults(rule, source.defaults) | settings
+    if is_control(source.info.name) and (lag_ms := compaction_lag_ms(source.info.name)):
+        settings.setdefault(MAX_LAG, str(lag_ms))  # the source's cluster may have refused it
     return {name: value for name, value in settings.items() if _is_copied(rule, name)}
 
 

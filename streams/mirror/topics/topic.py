@@ -3,6 +3,7 @@
 import math
 from dataclasses import dataclass, field
 
+from connectors.kafka.admin.topic_risks import MAX_LAG, SEGMENT
 from connectors.log import TopicAcl, TopicInfo
 from streams.mirror.model.marks import SourceRef
 from streams.mirror.model.origin_rules import OriginRule
@@ -17,7 +18,7 @@ from streams.mirror.model.retention import (
 from streams.mirror.model.seams import Reversal
 from streams.mirror.model.source_topic import MAX_BYTES, SourceTopic
 from streams.mirror.positions.overruns import is_service_log
-from streams.mirror.rules.naming import target_name
+from streams.mirror.rules.naming import is_control, target_name
 from streams.mirror.rules.rule import SAFEGUARDS, Rule
 
 
@@ -198,4 +199,6 @@ def is_harmless(setting: str, value: str | None, source: SourceTopic, target: Se
         return int(target.get(setting, 0)) >= source.max_message_bytes
     if setting == "segment.bytes" and is_service_log(source.info.name):
         return True  # DWCP has chosen it, not the user; a trim then frees disk space later
+    if setting in (MAX_LAG, SEGMENT) and is_control(source.info.name):
+        return True  # any limit will do, and the check of DWCP's topics reports a copy without one
     return setting in SAFEGUARDS or value in (None, target.get(setting))

@@ -2,17 +2,23 @@
 
 import asyncio
 import json
+import shlex
 import time
 
 import pytest
 
+from connectors.log import TopicDescription, TopicInfo
+from dwcp.cli.erase_report import unbounded_keys
 from streams import topics
+from streams.cleanup_times import expiry
 from streams.erasure.entries import Report
 from tests.harness.erasures import erase, run_erase
 from tests.harness.simulated.erasure_regions import ANN, OLD, isolate, regions, write
 from tests.harness.web_node import ON, added_middleware, encrypted, one_region
 
 DAY_S = 86_400
+HOUR_MS = 3_600_000
+MAX_LAG = "max.compaction.lag.ms"
 LOCK = {"value": 1, "expected": 0, "ttl_ms": 999_000}
 
 
@@ -123,6 +129,87 @@ async def test_an_encryption_key_is_reported_until_kafka_has_compacted_it(tmp_pa
         for region, topic in places:
             world[region].cluster.compact((topic, 0))
         assert (await dry_run(a))[0] == 0
+
+
+async def lag_problems(region):
+    own_topics = region.node.module("own_topics")
+    await own_topics._check()
+    problems = (await region.node.read("/status"))["problems"]
+    return {row["cause"].split()[0]: row["remedy"] for row in problems if MAX_LAG in row["cause"]}
+
+
+@pytest.mark.parametrize(
+    ("name", "topic", "lag_ms"),
+    [("a", topics.KEYS, str((1 << 63) - 1)), ("b", f"a.{topics.KEYS}", None)],
+)
+async def test_a_topic_that_may_keep_a_destroyed_key_for_ever_fails_the_erasure(
+    tmp_path, name, topic, lag_ms
+):
+    async with regions("ab", **encrypted(tmp_path, "patients")) as world:
+        a, region = world["a"], world[name]
+        await write(a, document=OLD)
+        await asyncio.sleep(10)
+        await region.open_log().alter_topic_settings(topic, {MAX_LAG: lag_ms})
+
+        code, printed = await run_erase(a.node, ANN)
+
+        assert (code, a.shown(ANN)) == (1, None)
+        assert f"destroyed keys may stay for ever: {topic} in {name}\n" in printed
+        for code, report in (await erase(a.node, ANN, 30), await dry_run(a)):
+            unbounded = [row["topic"] for row in report["stored_keys"] if row["is_unbounded"]]
+            assert (code, unbounded) == (1, [topic])
+        ((named, remedy),) = (await lag_problems(region)).items()
+        assert shlex.split(remedy)[-3:] == [named, "--add-config", f"{MAX_LAG}={HOUR_MS}"]
+        assert named == topic
+
+        await region.open_log().alter_topic_settings(topic, {MAX_LAG: str(24 * HOUR_MS)})
+        code, report = await erase(a.node, ANN, 30)
+        days = {row["topic"]: days_left(row) for row in report["stored_keys"]}
+        assert (code, days[topic], await lag_problems(region)) == (0, 1.08, {})
+
+
+async def test_a_copy_gets_the_limit_that_its_source_lacks_and_status_asks_for_the_rest(tmp_path):
+    lacking = {topics.KEYS, topics.MERGED, topics.SNAPSHOTS, topics.SETTINGS}
+    async with regions("ab", **encrypted(tmp_path, "patients")) as (a, b):
+        await b.stop()
+        b.cluster.delete(f"a.{topics.KEYS}")
+        for topic in lacking:
+            await a.open_log().alter_topic_settings(topic, {MAX_LAG: None})
+        await a.restart()
+        await b.start()
+        await a.world.until(lambda: b.cluster.has(f"a.{topics.KEYS}", 0), 300, "the copy")
+
+        assert b.cluster.inspect(f"a.{topics.KEYS}").own_settings[MAX_LAG] == str(HOUR_MS)
+        assert (await lag_problems(a)).keys() == lacking
+
+
+@pytest.mark.parametrize(
+    ("no_date", "is_unbounded"),
+    [(f"the topic's {MAX_LAG} is unlimited", True), ("keeps a record until it is replaced", False)],
+)
+def test_a_region_of_the_last_release_tells_in_words_that_it_has_no_limit(no_date, is_unbounded):
+    report = {"stored_keys": [{"gone_by_s": None, "no_date": no_date}], "unsearched_keys": []}
+
+    assert bool(unbounded_keys(report)) == is_unbounded
+
+
+@pytest.mark.parametrize(
+    ("topic", "hours", "gone_by_s"),
+    [
+        (topics.MERGED, {MAX_LAG: 6, "segment.ms": 4}, 6.5 * 3_600),
+        (f"a.{topics.KEYS}", {MAX_LAG: 6, "segment.ms": 4}, 6.5 * 3_600),
+        (f"a.{topics.MERGED}", {MAX_LAG: 6, "segment.ms": 1}, 6.5 * 3_600),
+        (f"a.{topics.MERGED}", {MAX_LAG: 6, "segment.ms": 4}, None),
+        (f"a.{topics.TABLES}users", {MAX_LAG: 6}, None),
+        (topics.KEYS, {MAX_LAG: 1, "min.compaction.lag.ms": 12}, 13 * 3_600),
+    ],
+)
+def test_a_date_follows_the_times_that_a_cluster_has_chosen(topic, hours, gone_by_s):
+    settings = {name: str(count * HOUR_MS) for name, count in hours.items()}
+    info = TopicInfo(topic, "id", 1, {})
+    described = TopicDescription(info, {"cleanup.policy": "compact", **settings}, 1)
+
+    assert expiry(topic, described, 0, is_replaced=True).gone_by_s == gone_by_s
 
 
 async def test_keys_that_cannot_be_searched_are_said_to_be(tmp_path):

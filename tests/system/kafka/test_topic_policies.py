@@ -137,6 +137,27 @@ async def test_a_needed_setting_is_named_and_its_topic_is_not_created(site, log,
     assert spec.name not in await log.list_topics()
 
 
+@pytest.mark.parametrize(
+    ("refused_ms", "lag_ms"), [(r"(\d{1,7}|1\d{7})", "21600000"), (".*", None)]
+)
+async def test_erased_data_gets_a_longer_time_where_ours_is_refused(site, log, refused_ms, lag_ms):
+    site.rules.write_text(
+        f".* max.compaction.lag.ms={refused_ms}\n.* segment.ms=\\d{{1,7}}\n.* min.compaction.*"
+    )
+    own = [like(SPECS[topics.KEYS]), like(topics.merged_spec(topics.TopicSettings(1)))]
+    copy = like(replace(SPECS[topics.KEYS], name="east"))
+
+    await log.create_topics(own)
+    await log.create_each([copy])
+
+    for spec in (*own, copy):
+        topic = (await log.inspect_topics([spec.name]))[spec.name]
+        assert topic.own_settings["segment.ms"] == "14400000"
+        assert topic.own_settings.get("max.compaction.lag.ms") == lag_ms
+        # The brokers' minimum lag is two hours.
+        assert [risk.needed for risk in risks_of(spec, topic)] == ([] if lag_ms else ["7200000"])
+
+
 async def test_new_topics_inherit_no_unsafe_default(log):
     specs = [*map(like, (*SPECS.values(), topics.merged_spec(topics.TopicSettings(1))))]
 
