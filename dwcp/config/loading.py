@@ -10,6 +10,7 @@ from pydantic import ValidationError
 
 from dwcp.config.access import SecretConfig, Section, sections_of
 from dwcp.config.compliance import plain_addresses
+from dwcp.config.folders import folder_problems
 from dwcp.config.messages import Location, explain, section_type
 from dwcp.config.named_files import file_problems, file_warnings
 from dwcp.config.novacron import translate_novacron
@@ -76,6 +77,8 @@ def examine(
         report.warnings.extend(() if problems else file_warnings(report.config))
     # Beside other problems, a setting may be missing only because it was invalid.
     problems = problems or [*report.config.omissions()]
+    if open_files:  # commands that only read a node's file have no use for its folders
+        problems = problems or [*folder_problems(report.config)]
     return Report(report.config, problems[:PROBLEMS_MAX], report.warnings)
 
 

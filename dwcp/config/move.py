@@ -12,5 +12,5 @@ class MoveConfig(Section):
 
     folder: Path | None = Field(
         None,
-        description="directory of outgoing and incoming images; none: `dwcp move` is off",
+        description="absolute directory of outgoing and incoming images; none: `dwcp move` is off",
     )

@@ -345,7 +345,9 @@ class RegionConfig(Section):
     )
     node: str = Field("", description="this node's name; default `<region>-1`")
     data_dir: Path = Field(
-        Path("dwcp-data"), description="data directory; created if the node needs one"
+        Path("dwcp-data"),
+        description="data directory; must be absolute with `consensus.local`, or without "
+        "`kafka.bootstrap`",
     )
     kafka: KafkaConfig = KafkaConfig()
     state: StateConfig = StateConfig()

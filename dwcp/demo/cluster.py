@@ -95,7 +95,7 @@ class DemoRegion:
 
     def __init__(self, name: str, settings: ClusterSettings) -> None:
         self.name = name
-        self.folder = settings.data_dir / name
+        self.folder = settings.data_dir.absolute() / name
         self.images = self.folder / "images"
         self.broker = KafkaBroker(self.folder / "kafka", port=free_port(settings.kafka_port))
         self.registry: EmbeddedRegistry | None = None

@@ -14,6 +14,7 @@ from connectors.log import NewRecord, PartitionOffsets, TopicSpec
 from connectors.regions import check_owner, claim_region, record_partition_count, region_of
 from dwcp.client.http import user_name
 from dwcp.config.compliance import check_kafka
+from dwcp.config.folders import folder_problems
 from dwcp.config.region import RegionConfig
 from dwcp.node.baselines_topic import add_retention
 from dwcp.node.partition_count import allow_surplus
@@ -48,8 +49,10 @@ def make_data_dir(config: RegionConfig) -> None:
     """Make the node's folder, if it has anything to keep there.
 
     Raises:
-        ConfigError: It cannot be made.
+        ConfigError: It cannot be made, or one of the node's folders is relative.
     """
+    for problem in folder_problems(config):
+        raise problem
     if config.kafka.bootstrap is not None and config.consensus.local.listen is None:
         return
     folder = config.data_dir

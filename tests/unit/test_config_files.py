@@ -8,6 +8,8 @@ from click.testing import CliRunner
 
 from dwcp.cli import main
 from dwcp.config.region import config_problems, flat_settings, load_config
+from dwcp.node.preparation import make_data_dir
+from schemas.errors import ConfigError
 
 
 @pytest.fixture(autouse=True)
@@ -15,9 +17,9 @@ def in_empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def saved(text, region="eu"):
+def saved(text, region="eu", last_line="data_dir: /var/lib/dwcp"):
     path = Path("region.yaml")
-    path.write_text(f"region: {region}\n{text}\n")
+    path.write_text(f"region: {region}\n{text}\n{last_line}\n")
     return path
 
 
@@ -103,7 +105,7 @@ def test_a_slip_gives_one_message(text, cause):
     ],
 )
 def test_a_plain_meaning_is_taken(text, setting, value):
-    assert flat_settings(load_config(saved(text)))[setting] == value
+    assert flat_settings(load_config(saved(text, last_line="")))[setting] == value
 
 
 def test_an_invalid_value_hides_no_other_error_and_causes_none():
@@ -156,6 +158,45 @@ def test_a_linked_node_is_warned_until_it_chooses_whom_to_admit(chosen):
     texts = dwcp("config", "check", path)["warnings"]
 
     assert ("add `link: {members_only: true}`" in str(texts)) == (not chosen)
+
+
+RAFT = "consensus: {local: {listen: '127.0.0.1:7500', password: {env: RAFT_PASSWORD}}}"
+
+
+@pytest.mark.parametrize(
+    ("text", "field", "folder", "absolute_text"),
+    [
+        ("", "data_dir", "dwcp-data", "data_dir: PATH"),
+        ("data_dir: 'my: data'", "data_dir", "my: data", "data_dir: PATH"),
+        (
+            f"kafka: {{bootstrap: 'k:1'}}\n{RAFT}",
+            "data_dir",
+            "dwcp-data",
+            f"data_dir: PATH\n{RAFT}",
+        ),
+        (
+            "kafka: {bootstrap: 'k:1'}\nmove: {folder: vms}",
+            "move.folder",
+            "vms",
+            "kafka: {bootstrap: 'k:1'}\nmove: {folder: PATH}",
+        ),
+    ],
+)
+def test_a_relative_folder_for_data_is_refused_with_its_present_path(
+    text, field, folder, absolute_text
+):
+    path = saved(text, last_line="")
+
+    (problem,) = config_problems(path)
+    with pytest.raises(ConfigError) as refusal:
+        make_data_dir(load_config(path))  # which other commands can still read
+
+    assert (problem.field, str(problem)) == (field, str(refusal.value))
+    assert not Path(folder).exists()
+    pasted = str(problem).rpartition("that is ")[2]
+    saved(absolute_text.replace("PATH", pasted), last_line="")
+    assert config_problems(path) == []
+    assert flat_settings(load_config(path))[field] == str(Path.cwd() / folder)
 
 
 def test_certificates_and_keys_are_opened():

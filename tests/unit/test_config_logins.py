@@ -71,7 +71,9 @@ def test_check_warns_of_secrets_that_every_user_can_read(run, tmp_path, mode, is
 
 
 def test_tls_without_brokers_gets_a_warning(run):
-    exit_code, output = run("check", {"kafka": {"client": {"security_protocol": "SSL"}}})
+    exit_code, output = run(
+        "check", {"data_dir": "/data", "kafka": {"client": {"security_protocol": "SSL"}}}
+    )
 
     assert exit_code == 0
     assert "--bootstrap" in output

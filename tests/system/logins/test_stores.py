@@ -126,7 +126,7 @@ def test_config_check_takes_an_encrypted_key_and_a_variable_that_is_not_set(stor
         ({"env": "SET_ONLY_FOR_THE_NODE"}, 0),
         (stores.password, 3),
     ):
-        kafka = {"client": client | {"key_password": key_password}}
+        kafka = {"bootstrap": "b:9093", "client": client | {"key_password": key_password}}
         path.write_text(yaml.safe_dump({"region": "b", "kafka": kafka}))
         assert CliRunner().invoke(main, ["config", "check", str(path)]).exit_code == exit_code
 
