@@ -24,6 +24,7 @@ import psutil
 
 from connectors.embedded.folder import BrokerFolder
 from connectors.embedded.host import claiming_ports, data_folder
+from connectors.private_files import make_private_folder
 from dwcp.client.http import STATUS_S, get_json
 from dwcp.demo.registries import Registries
 from dwcp.topology import MESH
@@ -135,7 +136,7 @@ def start_local(folder: Path, wanted: Wanted) -> dict[str, Any]:
     Raises:
         NodeError: They ended, or took too long, or others are being started; with the way out.
     """
-    folder.mkdir(parents=True, exist_ok=True)
+    make_private_folder(folder)
     if _running(folder) is not None:
         raise NodeError("regions are being started here already: wait, or `dwcp down` first")
     process = spawn_local(folder, wanted)

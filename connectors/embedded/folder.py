@@ -24,6 +24,7 @@ from connectors.embedded.host import port_in_use
 from connectors.embedded.jars import EMBEDDED_VERSIONS, KAFKA_VERSION, UNRECORDED_VERSION
 from connectors.embedded.locks import is_locked
 from connectors.embedded.settings import DATA_NAME, LOG_SETTINGS_NAME, PROPERTIES_NAME
+from connectors.private_files import FOLDER_MODE, make_private_folder
 from schemas.errors import BrokerStartError, DiskSpaceError, KafkaServerError, PortInUseError
 
 VERSION_NAME: Final = "kafka-version"
@@ -134,6 +135,7 @@ class BrokerFolder:
             file.write(f"{version}\n")
             file.flush()
             os.fsync(file.fileno())  # else a power cut could leave data with an empty record
+        make_private_folder(self.formatting_path)
         self.formatting_path.rename(self.data_path)
 
     def make(self) -> None:
@@ -143,9 +145,11 @@ class BrokerFolder:
             BrokerStartError: A start would overwrite a file of another program.
         """
         self._require_ours()
-        self.root.mkdir(parents=True, exist_ok=True, mode=0o700)
+        self.root.mkdir(FOLDER_MODE, parents=True, exist_ok=True)
         self.console_path.parent.mkdir(exist_ok=True)
         (self.root / LOG_SETTINGS_NAME).touch()
+        if (self.data_path / VERSION_NAME).exists():  # `root` may be the user's, and open to all
+            make_private_folder(self.data_path)
 
     def _require_ours(self) -> None:
         properties = self.root / PROPERTIES_NAME

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import click
 
+from connectors.private_files import private
 from dwcp.cli.client import access_options, urls_option
 from dwcp.cli.output import console, emit_json, json_option, report_silent
 from dwcp.client.http import NodeAccess, get_json, get_text
@@ -48,7 +49,10 @@ def support(
     path = output or Path(time.strftime("dwcp-support-%Y%m%d-%H%M%S.zip"))
     files, silent = asyncio.run(_ask_all(urls, access))
     files["machine.json"] = json.dumps(_machine(), indent=1)
-    with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as packed:
+    with (
+        open(path, "wb", opener=private) as file,
+        zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED) as packed,
+    ):
         for name, text in files.items():
             packed.writestr(name, _without_secrets(text, access))
     if as_json:

@@ -24,7 +24,8 @@ class LocalConfig(Section):
         [], description="Raft addresses of the other nodes; three nodes survive one failure"
     )
     password: SecretConfig = Field(
-        SecretConfig(), description="the group's password; white space in a variable belongs to it"
+        SecretConfig(),
+        description="required: the group's password; white space in a variable belongs to it",
     )
 
     def problems(self) -> Iterator[ConfigError]:
@@ -33,13 +34,15 @@ class LocalConfig(Section):
             name = "consensus.local.listen" if address == self.listen else "consensus.local.peers"
             try:
                 host, _ = split_address(address or "")
-                is_loopback = ipaddress.ip_address(host).is_loopback
+                ipaddress.ip_address(host)
             except ValueError:
                 yield ConfigError(name, address, "write IP:port")
-                continue
-            if not is_loopback and not self.password.is_given:
-                remedy = "give consensus.local.password: whoever reaches this port could run code"
-                yield ConfigError(name, address, remedy)
+        if self.listen is not None and not self.password.is_given:
+            remedy = (
+                "whoever reaches consensus.local.listen could run code: give all nodes of the "
+                "group the same password, and restart them. Their data stays"
+            )
+            yield ConfigError("consensus.local.password", None, remedy)
 
 
 class ConsensusConfig(Section):

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from connectors.private_files import FOLDER_MODE
 from dwcp_packages import require_packages
 
 require_packages("schemas", "streams", "connectors", "transport")
@@ -251,7 +252,7 @@ class DemoCluster:
     async def start(self) -> None:
         """Start brokers, registries, links and nodes."""
         for region in self.regions.values():
-            region.folder.mkdir(parents=True, exist_ok=True)
+            region.folder.mkdir(FOLDER_MODE, parents=True, exist_ok=True)
         if not self._settings.is_plain:
             self._issue_certificates()
         await self._control.start()
@@ -282,7 +283,7 @@ class DemoCluster:
         """Start one more region and tell the others of it, while they run."""
         region = DemoRegion(name, self._settings)
         region.web = {"regions": self.urls, "demo": self._control.url}
-        region.folder.mkdir(parents=True, exist_ok=True)
+        region.folder.mkdir(FOLDER_MODE, parents=True, exist_ok=True)
         others = list(self.regions.values())
         self.regions[name] = region
         if not self._settings.is_plain:

@@ -11,6 +11,7 @@ import structlog
 from connectors.kafka.admin.access import Access
 from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord, PartitionOffsets, TopicSpec
+from connectors.private_files import FOLDER_MODE
 from connectors.regions import check_owner, claim_region, record_partition_count, region_of
 from dwcp.client.http import user_name
 from dwcp.config.compliance import check_kafka
@@ -57,7 +58,7 @@ def make_data_dir(config: RegionConfig) -> None:
         return
     folder = config.data_dir
     try:
-        folder.mkdir(parents=True, exist_ok=True)
+        folder.mkdir(FOLDER_MODE, parents=True, exist_ok=True)
     except OSError as error:
         raise ConfigError("data_dir", str(folder), f"give a folder ({error})") from error
 

@@ -154,6 +154,12 @@ REFUSED: dict[str, tuple[Json, str, Any, str]] = {
         None,
         "all three",
     ),
+    "a Raft on loopback without a password": (
+        with_fields(consensus={"local": {"listen": "127.0.0.1:7500"}}),
+        "consensus.local.password",
+        None,
+        "could run code",
+    ),
     "a web server for all": (
         with_fields(web={"bind": "10.0.0.1"}),
         "web.bind",

@@ -11,6 +11,7 @@ from typing import IO, Any
 
 import click
 
+from connectors.private_files import private
 from dwcp.cli.client import asks_node
 from dwcp.cli.output import FAILED, emit_json, progress_console
 from dwcp.client.http import NodeAccess
@@ -114,7 +115,7 @@ def _new_file(path: Path) -> Iterator[IO[bytes]]:
         raise ConfigError("--snapshot", str(path), "name a new file in a folder that exists")
     with tempfile.TemporaryDirectory(dir=path.parent) as folder:
         unverified = Path(folder, path.name)
-        with unverified.open("wb") as file:
+        with open(unverified, "wb", opener=private) as file:
             yield file
         unverified.rename(path)
 

@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 import click
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
+from connectors.private_files import private
 from dwcp.cli.client import access_options, region_url, region_url_option
 from dwcp.cli.mirror.drill_report import html_report, show_report
 from dwcp.cli.output import FAILED, emit_json, json_option, progress_console
@@ -75,7 +76,8 @@ def drill(html: Path | None, *, as_json: bool, **options: Any) -> None:
         raise ConfigError("--html", str(html), "create its folder first")
     report = asyncio.run(_ask(options))
     if html:
-        html.write_text(html_report(report), encoding="utf-8")
+        with open(html, "w", encoding="utf-8", opener=private) as file:
+            file.write(html_report(report))
     (emit_json if as_json else show_report)(report)
     if not report["ok"]:
         raise SystemExit(FAILED)

@@ -64,13 +64,10 @@ class ConsensusModule(Module):
         if local.listen is not None:
             from streams.consensus.io.raft import RaftLog  # noqa: PLC0415 - it imports pysyncobj
 
-            name, secret = "consensus.local.password", local.password
-            current = load_shared_key(name, secret) if secret.is_given else None
-            password = current() if current else None
-            raft = RaftLog(local.listen, local.peers, config.data_dir / "raft", password)
+            current = load_shared_key("consensus.local.password", local.password)
+            raft = RaftLog(local.listen, local.peers, config.data_dir / "raft", current())
             stack.push_async_callback(raft.close)
-            if current:
-                await stack.enter_async_context(running([partial(raft.follow_password, current)]))
+            await stack.enter_async_context(running([partial(raft.follow_password, current)]))
             self._groups[Scope.LOCAL] = [GroupAgent("local", raft, *own)]
         for agents in self._groups.values():
             for agent in agents:

@@ -6,7 +6,6 @@ each other. After a change of its leader it may apply entries again: only their 
 
 import _socket
 import asyncio
-import ipaddress
 import socket
 import time
 from collections.abc import AsyncGenerator, Callable, Sequence
@@ -18,7 +17,8 @@ from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, SyncObjConsumer, replic
 from pysyncobj.encryptor import getEncryptor
 from pysyncobj.transport import TCPTransport
 
-from schemas.addresses import split_address
+from connectors.private_files import make_private_folder
+from schemas.addresses import is_loopback, split_address
 from schemas.errors import OffsetOutOfRangeError, OutcomeUnknownError
 from streams.consensus.log import Part, Written
 
@@ -42,12 +42,10 @@ class RaftLog:
         listen: Our `host:port`.
         peers: Those of the others.
         folder: Where the log is kept.
-        password: Encrypts what nodes say to each other; None: only on loopback.
+        password: Encrypts what nodes say to each other, which they unpickle.
     """
 
-    def __init__(
-        self, listen: str, peers: Sequence[str], folder: Path, password: str | None = None
-    ) -> None:
+    def __init__(self, listen: str, peers: Sequence[str], folder: Path, password: str) -> None:
         loop = asyncio.get_running_loop()
         self._appended = asyncio.Event()
 
@@ -62,20 +60,20 @@ class RaftLog:
             f"cannot listen on {listen}: free that port, or change consensus.local.listen"
         )
         listen, peers = _without_brackets(listen), [*map(_without_brackets, peers)]
-        folder.mkdir(parents=True, exist_ok=True)
+        make_private_folder(folder)
         settings = SyncObjConf(
             journalFile=str(folder / "journal"),
             fullDumpFile=str(folder / "dump"),
             password=password,
-            # By default it listens on all interfaces, which only a password makes safe.
-            bindAddress=listen if _is_loopback(listen) else None,
+            # By default it listens on all interfaces.
+            bindAddress=listen if is_loopback(split_address(listen)[0]) else None,
             autoTickPeriod=TICK_S,
             appendEntriesPeriod=0.05,
             connectionRetryTime=0.5,
             useFork=False,  # a node has threads
         )
         self._records = _Records(wake)
-        self._cipher = None if password is None else _Cipher(password)
+        self._cipher = _Cipher(password)
         self._raft = _Raft(
             self._cipher,
             listen,
@@ -120,7 +118,6 @@ class RaftLog:
 
     async def follow_password(self, current: Callable[[], str]) -> NoReturn:
         """Use each new password at once, so that the former one lets nobody in any more."""
-        assert self._cipher is not None, "a group without a password gets none while it runs"
         while True:
             await asyncio.sleep(PASSWORD_POLL_S)
             if (password := current()) != self._cipher.password:
@@ -154,10 +151,6 @@ def _without_brackets(address: str) -> str:
     return address.replace("[", "").replace("]", "")
 
 
-def _is_loopback(address: str) -> bool:
-    return ipaddress.ip_address(split_address(address)[0]).is_loopback
-
-
 class _Cipher:
     """Encrypts messages under a password that can change. Connections keep this object."""
 
@@ -176,12 +169,12 @@ class _Cipher:
 class _Raft(SyncObj):  # type: ignore[misc] # PySyncObj has no types
     """Its transport encrypts with our cipher."""
 
-    def __init__(self, cipher: _Cipher | None, *arguments: Any, **options: Any) -> None:
+    def __init__(self, cipher: _Cipher, *arguments: Any, **options: Any) -> None:
         self._cipher = cipher
         super().__init__(*arguments, **options)
 
     @property
-    def encryptor(self) -> _Cipher | None:
+    def encryptor(self) -> _Cipher:
         """See `SyncObj`."""
         return self._cipher
 

@@ -7,6 +7,7 @@ from typing import Final
 
 from pydantic import BaseModel
 
+from connectors.private_files import private
 from schemas.errors import MoveError
 from streams.move.host.paths import sync_folder
 from streams.move.host.qmp import Moment
@@ -178,7 +179,7 @@ def _write(path: Path, note: BaseModel) -> None:
     new = path.with_name(f"{path.name}~")
     try:
         path.parent.mkdir(exist_ok=True)
-        with new.open("w") as file:
+        with open(new, "w", opener=private) as file:
             file.write(note.model_dump_json())
             file.flush()
             os.fsync(file.fileno())

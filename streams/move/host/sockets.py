@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import socket
+import stat
 from collections.abc import Iterator
 from enum import Enum
 from pathlib import Path
@@ -46,11 +47,12 @@ async def accept(listener: socket.socket) -> socket.socket:
 
 @contextlib.contextmanager
 def listening(path: Path) -> Iterator[socket.socket]:
-    """Listen at a path, and remove it afterwards."""
+    """Listen at a path, for our own user and root, and remove it afterwards."""
     path.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(path))
         try:
+            path.chmod(path.stat().st_mode & stat.S_IRWXU)
             listener.listen()
             listener.settimeout(0)
             yield listener

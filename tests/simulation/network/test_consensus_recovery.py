@@ -1,5 +1,6 @@
 """A session or version of one consensus log means nothing in another."""
 
+import asyncio
 from unittest.mock import patch
 
 import pytest
@@ -22,6 +23,9 @@ MOVES = [(Scope.REGIONAL, Scope.LOCAL), (Scope.LOCAL, Scope.REGIONAL)]
 class LocalLog(TopicLog):
     """Stands in for Raft, which needs real sockets."""
 
+    async def follow_password(self, _):
+        await asyncio.Event().wait()
+
     async def close(self):
         pass
 
@@ -33,9 +37,8 @@ class RestartedNode:
         self.region = region
         (self.url,) = region.urls
         self.logs = {}
-        region.configure(
-            consensus=ON | {"local": {"listen": "127.0.0.1:1"}}, state={"partition_count": 1}
-        )
+        local = {"listen": "127.0.0.1:1", "password": {"env": "PATH"}}  # any text will do
+        region.configure(consensus=ON | {"local": local}, state={"partition_count": 1})
 
     async def replace_logs(self, *, by_older_release=False):
         await self.region.stop()

@@ -61,6 +61,7 @@ class RaftNode(NodeProcess):
         """Start, again if it gives up: a region under fire may not let it in."""
         others = [address for name, address in self._rafts.items() if name != self.name]
         local = {"listen": self._rafts[self.name], "peers": others}
+        local["password"] = {"env": "PATH"}  # any text that all nodes have
         consensus = {"scopes": {"local": "local"}, "local": local}
         while True:
             try:

@@ -29,6 +29,7 @@ async def test_from_a_failed_drill_to_a_finished_cutover(tmp_path):
             await browser.until_text("Applications lack 1 permission in west")
             await browser.until_text("User:<i>shop lacks WRITE on topic orders")
             assert (await dwcp("mirror", "drill", *way, "--html", tmp_path / "drill.html"))[0] == 1
+            assert (tmp_path / "drill.html").stat().st_mode & 0o777 == 0o600
             await browser.until_text("would be lost: 0; skipped: 0; duplicated: 0; 1 permission")
             regions.east.open_transactions["orders", 0] = 5
             regions.write("orders", 0, 1)

@@ -86,7 +86,7 @@ async def on_topic(log: Log, group: int) -> AsyncIterator[list[GroupLog]]:
 async def on_raft(folder: Path) -> AsyncIterator[list[GroupLog]]:
     addresses = [f"{LOOPBACK}:{free_port()}" for _ in range(3)]
     logs = [
-        RaftLog(own, [one for one in addresses if one != own], folder / str(n))
+        RaftLog(own, [one for one in addresses if one != own], folder / str(n), "secret")
         for n, own in enumerate(addresses)
     ]
     yield list(logs)
@@ -238,7 +238,7 @@ def listening_hosts(port):
 @pytest.mark.parametrize("host", [LOOPBACK, f"[{LOOPBACK}]"])
 async def test_raft_on_loopback_listens_nowhere_else(tmp_path, host):
     port = free_port()
-    log = RaftLog(f"{host}:{port}", [], tmp_path)
+    log = RaftLog(f"{host}:{port}", [], tmp_path, "secret")
     try:
         assert listening_hosts(port) == [LOOPBACK]
     finally:
@@ -250,7 +250,7 @@ async def test_raft_says_that_its_port_is_taken_and_waits_for_it(tmp_path):
     port = free_port()
     async with contextlib.AsyncExitStack() as stack:
         with socket.create_server((LOOPBACK, port)):
-            log = RaftLog(f"{LOOPBACK}:{port}", [], tmp_path)
+            log = RaftLog(f"{LOOPBACK}:{port}", [], tmp_path, "secret")
             stack.push_async_callback(log.close)
             with pytest.raises(OutcomeUnknownError, match=f"cannot listen on {LOOPBACK}:{port}"):
                 await log.append(b"entry")

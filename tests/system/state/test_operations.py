@@ -104,6 +104,7 @@ async def check_support(east: DemoRegion, west: DemoRegion, path: Path) -> None:
     """One file has what is known of both nodes, but no secret."""
     urls = ("--url", east.url, "--url", west.url)
     found = await run("support", *urls, "--output", str(path), "--token", SECRET)
+    assert (await asyncio.to_thread(path.stat)).st_mode & 0o777 == 0o600
 
     with zipfile.ZipFile(path) as packed:
         texts = {name: packed.read(name).decode() for name in packed.namelist()}

@@ -56,6 +56,7 @@ async def test_a_log_is_listed_and_read_from_its_snapshot(opted_in, tmp_path):
     assert await read(b, "--from-index 9 --limit 1") == (0, [9])
     assert await read(b, "--from-index 2") == (3, [])
     assert await read(b, f"--snapshot {path}") == (0, [8, 9, 10])
+    assert path.stat().st_mode & 0o777 == 0o600
     assert await read(b, f"--snapshot {path}") == (3, [])
     assert len(json.loads(path.read_text())["entries"]) == 7
     assert await read(a, "--stranded") == (0, [])
