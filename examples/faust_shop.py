@@ -1,7 +1,7 @@
 """A Faust app on DWCP: counts orders across regions, and keeps tables of state and of a log.
 
     export BROKER=kafka://127.0.0.1:19092  # the first region of `dwcp up`
-    faust -A faust_shop worker -l info --web-bind 127.0.0.1 --web-port 6070
+    faust -A faust_shop worker -l info --web-port 6070
 
 Run it in this folder, against the Kafka of one region. It reads `dwcp.merged`, the topic `orders`
 and the service log `prices`. Faust's monitor is then at /, and the tables are at /table/.

@@ -44,7 +44,7 @@ async def worker(region: Region, folder: Path) -> AsyncIterator[str]:
         port = probe.getsockname()[1]
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "faust", "-A", "faust_shop", "--datadir", folder, "worker"),
-        *("--web-bind", "127.0.0.1", "--web-host", "127.0.0.1", "--web-port", str(port)),
+        *("--web-port", str(port)),
         cwd=Path(__file__).parent,
         env=os.environ | {"BROKER": f"kafka://{region.bootstrap}", "PRICES_ORIGIN": "east"},
     )

@@ -6,6 +6,7 @@
     ├── KafkaAccessError             Kafka does not let us in, or not do it (not retryable)
     └── UnsupportedApiError          its brokers lack a request (not retryable)
     LinkError
+    ├── OtherUserError               of this machine, on a plain link (not retryable)
     └── TlsError                     no encrypted connection came about (not retryable)
         ├── UntrustedCertificateError, CertificateExpiredError, NoCertificateError
         ├── WrongIdentityError       a good certificate of somebody else
@@ -28,6 +29,12 @@ class KafkaAccessError(LogError):
 
 class UnsupportedApiError(LogError):
     """The brokers lack a request, or the version of it that is needed."""
+
+    is_retryable = False
+
+
+class OtherUserError(LinkError):
+    """Another user of this machine dialled a plain link on loopback. Set `link.tls`."""
 
     is_retryable = False
 

@@ -27,6 +27,7 @@ def _loopback() -> str:
 
 LOOPBACK: Final = _loopback()
 """This machine's own address, which is that of IPv6 only if it has none of IPv4."""
+OPEN_TO_ALL: Final = "Kafka has no login: every user of this machine can read and write its topics"
 _FAMILY: Final = socket.AF_INET6 if ":" in LOOPBACK else socket.AF_INET
 _CONNECT_TIMEOUT_S: Final = 1.0
 _PORTS: Final = (20_000, 32_000)

@@ -115,6 +115,7 @@ def demo(data_dir: Path | None, *, as_json: bool, keep: bool, **options: Any) ->
 
     Exit code 1: a stage failed. The report's last lines name it, as `failures` does in JSON.
     """
+    from connectors.embedded.host import OPEN_TO_ALL  # noqa: PLC0415
     from dwcp.demo.view import render_result  # noqa: PLC0415 - `dwcp --help` stays fast
     from dwcp.node.logs import configure_logs  # noqa: PLC0415
 
@@ -122,6 +123,7 @@ def demo(data_dir: Path | None, *, as_json: bool, keep: bool, **options: Any) ->
     first, *others = options["regions"] = parse_regions(options["regions"])
     if not others:
         raise ConfigError("--regions", first, "name at least two regions")
+    progress_console.print(OPEN_TO_ALL)
     folder = data_dir or Path(tempfile.mkdtemp(prefix="dwcp-demo-"))
     try:
         if keep:

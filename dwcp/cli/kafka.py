@@ -79,7 +79,7 @@ def up(name: str, data_dir: Path | None, port: int | None, *, as_json: bool) -> 
     Data from earlier runs is kept.
     """
     from connectors.embedded.detached import find_detached, start_detached  # noqa: PLC0415
-    from connectors.embedded.host import require_free_port  # noqa: PLC0415
+    from connectors.embedded.host import OPEN_TO_ALL, require_free_port  # noqa: PLC0415
     from dwcp.cli.jars import fetch_jars_for  # noqa: PLC0415
 
     place = _Place.of(name, data_dir)
@@ -90,6 +90,7 @@ def up(name: str, data_dir: Path | None, port: int | None, *, as_json: bool) -> 
         fetch_jars_for([place.data_dir])
         with progress_console.status("starting Kafka"):
             found = asyncio.run(start_detached(place.data_dir, port=port or PORT))
+        progress_console.print(OPEN_TO_ALL)
     elif port is not None and found.port not in {None, port}:
         remedy = (
             f"broker {name!r} is already running on port {found.port}; stop it with `dwcp kafka "

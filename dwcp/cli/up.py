@@ -205,6 +205,11 @@ def _require_answers(
 
 
 def _show(found: dict[str, Any], *, as_json: bool) -> None:
+    from connectors.embedded.host import OPEN_TO_ALL
+
+    progress_console.print(OPEN_TO_ALL)
+    if any(one.get("registry") for one in found["regions"]):
+        progress_console.print("a Schema Registry that DWCP starts has none either")
     if as_json:
         emit_json({"regions": found["regions"], "topology": found.get("topology", MESH)})
         return

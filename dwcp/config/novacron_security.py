@@ -84,7 +84,7 @@ _AUTHENTICATED: Final = (
     *_BETWEEN_REGIONS,
     Demand(
         lambda config: config.web.has_rights,
-        "the node's HTTP API would admit any local user, and cannot use NovaCron's logins: set "
+        "the node's HTTP API would ask for no login, and cannot use NovaCron's logins: set "
         "web.read_token and web.write_token, or web.tls with ca",
     ),
 )

@@ -8,6 +8,7 @@ import faust
 from faust.app.base import cached_property
 
 from connectors.cluster_identity import IDENTITY, ClusterIdentity
+from connectors.embedded.host import LOOPBACK
 from connectors.kafka.faust_transport import client_settings
 from connectors.kafka.log import KafkaLog
 from connectors.log import Append, Log, NewRecord
@@ -21,9 +22,11 @@ from dwcp.faust.driver import CommittedTransport
 from dwcp.faust.forwarding import Event, Stream
 from dwcp.faust.models import Change, EventSchema, MergedEntity, MergedSchema, record_value
 from dwcp.faust.once import Derive, OnceAgent
+from dwcp.faust.pages import Router, guard_tables
 from dwcp.faust.rebalancing import Assignor, FlowControl
 from dwcp.faust.service_logs import LogFollower, snapshot_chunks
 from dwcp.faust.tables import SIZE_LIMIT, AnyKeyPage, EntityTable, widen_changelog
+from schemas.addresses import is_loopback
 from schemas.errors import (
     ConfigError,
     DwcpError,
@@ -44,6 +47,8 @@ REQUEST_BYTES_MAX: Final = 100 << 20  # a broker's default; each topic has its o
 class App(faust.App):  # type: ignore[misc] # faust is untyped
     """A `faust.App` for the Kafka of one region. It reads committed records only.
 
+    Its web server listens on loopback, unless `web_bind` names another address.
+
     Args:
         *args: As for `faust.App`: the app's id, which also names its consumer group.
         **settings: Faust's settings, such as `broker` and `broker_credentials`.
@@ -55,9 +60,11 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
     def __init__(self, *args: Any, **settings: Any) -> None:
         defaults = {
             "producer_max_request_size": REQUEST_BYTES_MAX,
+            "web_bind": LOOPBACK,
             "PartitionAssignor": Assignor,
             "Agent": Agent,
             "Event": Event,
+            "Router": Router,
             "Schema": EventSchema,
             "Stream": Stream,
         }
@@ -226,6 +233,8 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
         """See `faust.App`."""
         if self.conf.web_tables_enabled and AnyKeyPage.view_path not in web.views:  # called twice
             web.add_view(AnyKeyPage)
+            if is_loopback(self.conf.web_bind):
+                web.web_app.middlewares.append(guard_tables)
 
     @cached_property  # type: ignore[untyped-decorator] # faust is untyped
     def flow_control(self) -> FlowControl:

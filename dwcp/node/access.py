@@ -23,6 +23,7 @@ from streams.web.server.credentials import Right, Service
 from streams.web.server.forwarding import Neighbours
 from streams.web.server.guard import Guard
 from streams.web.server.residency import AnswerGate
+from transport.aio import callers
 from transport.aio.reloaded import Reloaded
 
 log = structlog.get_logger(__name__)
@@ -105,6 +106,9 @@ def web_guard(config: RegionConfig, credentials: WebCredentials) -> Guard:
     """Return what guards the web server."""
     web = config.web
     tokens, tls, services = credentials
+    if not web.has_rights and not callers.tells_callers():
+        text = "this system does not tell who connects, so all its users are obeyed: set tokens"
+        log.warning("web.open_to_all_users", text=text)
     small_writes_max = None if "writes_max" in web.model_fields_set else SMALL_WRITES_MAX
     context = None if tls is None else lambda: tls.get().context
     access = AccessSettings(

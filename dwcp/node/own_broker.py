@@ -3,8 +3,13 @@
 import contextlib
 from collections.abc import AsyncIterator
 
+import structlog
+
+from connectors.embedded.host import OPEN_TO_ALL
 from connectors.supervisor import running
 from dwcp.config.region import RegionConfig
+
+log = structlog.get_logger(__name__)
 
 
 @contextlib.asynccontextmanager
@@ -17,6 +22,7 @@ async def own_broker(config: RegionConfig) -> AsyncIterator[None]:
 
     broker = KafkaBroker(config.data_dir / "kafka", port=config.kafka.port)
     await broker.start()
+    log.warning("kafka.open_to_all_users", text=OPEN_TO_ALL)
     try:
         async with running([watch]):
             yield

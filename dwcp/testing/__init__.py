@@ -28,12 +28,14 @@ def dwcp_cluster(
 ) -> Iterator[Regions]:
     """The running regions, shared by all tests of the session."""
     require_node_packages()
+    from connectors.embedded.host import OPEN_TO_ALL  # noqa: PLC0415 - pytest loads us in every run
+
     if dwcp_options.get("registry") is True:
         _fetch_registry_visibly(pytestconfig)
     with Regions(tmp_path_factory.mktemp("dwcp"), **dwcp_options) as regions:
         pytestconfig.stash[_SUMMARY] = (
             f"dwcp: Kafka back end: {regions.backend} ({regions.backend_reason}); "
-            f"logs in {regions.folder}"
+            f"logs in {regions.folder}\ndwcp: {OPEN_TO_ALL}"
         )
         yield regions
 

@@ -60,7 +60,7 @@ class Shop(contextlib.AbstractContextManager):
 
     def join(self):
         port = free_port()
-        web = ("--web-bind", "127.0.0.1", "--web-host", "127.0.0.1", "--web-port", str(port))
+        web = ("--web-port", str(port))
         with self._log(port).open("w") as log:
             self.workers[port] = subprocess.Popen(
                 [sys.executable, "-m", "faust", "-A", "faust_shop", "worker", "-l", "info", *web],

@@ -20,6 +20,7 @@ from typing import Any, Final, Self
 from unittest.mock import patch
 
 from tests.harness.virtual_time import VirtualCondition, VirtualTimeLoop, sleep
+from transport.aio import callers
 
 PORT: Final = 1
 
@@ -370,5 +371,9 @@ def virtual_sockets(kind: type[VirtualSocket]) -> Iterator[None]:
         def poll(self, _: int) -> list[tuple[int, int]]:
             return self.found
 
-    with patch("socket.socket", kind), patch("select.poll", Poll):
+    with (
+        patch("socket.socket", kind),
+        patch("select.poll", Poll),
+        patch.multiple(callers, tells_callers=lambda: True, _caller_uid=lambda _: 0),
+    ):
         yield

@@ -19,9 +19,11 @@ _BUFFERS = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
 
 
 @contextlib.asynccontextmanager
-async def nginx(folder, upstream_url):
+async def nginx(folder, upstream_url, directives=""):
     """Run one process on loopback, with its files in a folder, and yield its URL."""
-    async with nginx_with(folder, f"location / {{ proxy_pass {upstream_url}; }}") as url:
+    async with nginx_with(
+        folder, f"{directives} location / {{ proxy_pass {upstream_url}; }}"
+    ) as url:
         yield url
 
 
@@ -32,6 +34,11 @@ async def nginx_with(folder, locations, port=None):
     port = port or free_port()
     async with _running(folder, _config(folder, port, locations)):
         yield f"http://{LOOPBACK}:{port}"
+
+
+def with_token(token):
+    """Return a directive by which nginx logs in for its clients."""
+    return f'proxy_set_header Authorization "Bearer {token}";'
 
 
 def prefix_location(prefix, upstream_url):

@@ -14,7 +14,8 @@ from typing import Final, Generic, TypeVar
 
 import structlog
 
-from schemas.addresses import split_address
+from schemas.access_errors import OtherUserError
+from schemas.addresses import is_loopback, split_address
 from schemas.errors import (
     CrowdedOutError,
     DwcpError,
@@ -23,6 +24,7 @@ from schemas.errors import (
     UnknownSessionError,
 )
 from transport.aio.accept_queue import AcceptQueue
+from transport.aio.callers import stranger_at
 from transport.aio.listening import Listening
 from transport.aio.tls import LinkTls
 from transport.aio.wire import Wire
@@ -42,7 +44,7 @@ class Listener(Generic[G]):
     Args:
         greet: Reads a connection's first frame.
         serve: Serves a connection that has said who it is.
-        tls: How to encrypt; None: plain.
+        tls: How to encrypt; None: plain, and on loopback only for our own user and root.
         timeout_s: From being accepted to the whole first frame.
 
     Attributes:
@@ -60,6 +62,7 @@ class Listener(Generic[G]):
         self._serve = serve
         self._tls = tls
         self._timeout_s = timeout_s
+        self._is_on_loopback = False
         self.refused: Counter[str] = Counter()
         self._quiet_until_s: dict[str, float] = {}
         self._half_open: AcceptQueue[Wire] = AcceptQueue(HALF_OPEN_MAX)
@@ -78,7 +81,9 @@ class Listener(Generic[G]):
 
     async def start(self, address: str) -> None:
         """Listen on `host:port`; `OSError` when that is not possible."""
-        await self._listening.start(*split_address(address))
+        host, port = split_address(address)
+        self._is_on_loopback = is_loopback(host)
+        await self._listening.start(host, port)
 
     async def stop(self) -> None:
         """Stop listening, end all connections, and wait for what serves them."""
@@ -99,7 +104,7 @@ class Listener(Generic[G]):
             return
         text = f"{HALF_OPEN_MAX} other connections were also in their handshake"
         self._half_open.add(wire, host, lambda: wire.close(CrowdedOutError(text)))
-        task = asyncio.ensure_future(self._receive(wire, host))
+        task = asyncio.ensure_future(self._receive(wire, host, connection))
         self._open[task] = wire
         task.add_done_callback(self._forget)
 
@@ -108,9 +113,10 @@ class Listener(Generic[G]):
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("connection.failed", exc_info=error)  # a bug of ours
 
-    async def _receive(self, wire: Wire, host: str) -> None:
+    async def _receive(self, wire: Wire, host: str, connection: socket.socket) -> None:
         try:
             greeting = await self._greeting(wire)
+            self._require_own_user(connection)
             await self._serve(wire, greeting)
         except LinkClosedError as error:
             # A balancer's health check connects and hangs up, every few seconds.
@@ -136,6 +142,14 @@ class Listener(Generic[G]):
             raise PeerSilentError(text) from error
         self._half_open.discard(wire)
         return greeting
+
+    def _require_own_user(self, connection: socket.socket) -> None:
+        """Without a certificate, only this keeps other local users from posing as a region."""
+        if self._tls is None and self._is_on_loopback and (stranger := stranger_at(connection)):
+            raise OtherUserError(
+                f"a plain link on loopback is only for our own user and root, not for {stranger}: "
+                "set link.tls in both regions"
+            )
 
     def refuse(self, reason: str, text: str, host: str, *, level: int = logging.WARNING) -> None:
         """Count a connection that was turned away or ended, and say so."""

@@ -3,7 +3,7 @@
 from connectors.errors import NoTransactionsError
 from dwcp.node.status import idle_status
 from schemas import errors
-from schemas.access_errors import TlsError
+from schemas.access_errors import OtherUserError, TlsError
 from streams.mirror.model import copy_status
 from streams.mirror.model.group_rows import SyncState
 from streams.mirror.model.problems import BAD_RECORD, POSITION_LOST, TOPIC_BLOCKED, Cause
@@ -19,6 +19,7 @@ _WARNING = "Warning: "  # begins the docstring of a kind or cause that is listed
 _STOPPING = POSITION_LOST | BAD_RECORD | TOPIC_BLOCKED
 _LINK_ERRORS = (
     *TlsError.__subclasses__(),
+    OtherUserError,
     errors.PeerSilentError,
     errors.CrowdedOutError,
     errors.NodeUnreachedError,

@@ -8,11 +8,19 @@ import pytest
 
 from connectors.embedded.host import LOOPBACK, free_port
 from tests.harness.browser import chromium
-from tests.harness.nginx import nginx_with, prefix_location
+from tests.harness.nginx import nginx_with, prefix_location, with_token
 from tests.harness.simulated.nodes.world import Timers
 from tests.harness.web_node import one_node, put, web_world
 
 TOKENS = {"east": "e" * 32, "west": 'w;,"\\=/' * 4}
+BEARER = {"Authorization": f"Bearer {TOKENS['east']}"}
+
+
+@pytest.fixture
+def tokens(monkeypatch):
+    """A node without any refuses what a proxy forwards."""
+    monkeypatch.setenv("TOKEN", TOKENS["east"])
+    return {"write_token": {"env": "TOKEN"}, "write_token_reads": True}
 
 
 def bare_location(prefix, url):
@@ -33,14 +41,15 @@ async def post_entity(browser):
     )
 
 
-async def test_the_console_loads_and_links_only_below_its_prefix(tmp_path):
-    async with one_node("east", rare=Timers.FAUST) as node:
+async def test_the_console_loads_and_links_only_below_its_prefix(tmp_path, tokens):
+    async with one_node("east", rare=Timers.FAUST, web=tokens) as node:
+        node.client.headers.update(BEARER)
         await node.write(put("a/b", {"is": "plain"}), put("a//b", {"is": "doubled"}))
         # As proxies do that answer the prefix itself, instead of redirecting it.
         locations = bare_location("/ops/dwcp", node.url) + (
             f"location = /ops/dwcp {{ proxy_pass {node.url}/; }} location / {{ return 404; }}"
         )
-        async with nginx_with(tmp_path, locations) as origin:
+        async with nginx_with(tmp_path, with_token(TOKENS["east"]) + locations) as origin:
             base = f"{origin}/ops/dwcp"
             with chromium(base) as browser:
                 await asyncio.to_thread(browser.driver.get, f"{base}#/agents")
@@ -91,7 +100,9 @@ async def test_regions_of_one_host_keep_their_own_logins(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("location", [prefix_location, bare_location])
-async def test_nodes_ask_each_other_under_a_prefix_and_never_get_another_entity(tmp_path, location):
+async def test_nodes_ask_each_other_under_a_prefix_and_never_get_another_entity(
+    tmp_path, location, tokens
+):
     port = free_port()
     origin = f"http://{LOOPBACK}:{port}"
     async with web_world(["east", "west"]) as world:
@@ -100,10 +111,12 @@ async def test_nodes_ask_each_other_under_a_prefix_and_never_get_another_entity(
         upstreams = {f"/west-{slot}": url for slot, url in enumerate(west.urls)}
         locations = "".join(location(prefix, url) for prefix, url in upstreams.items())
         async with nginx_with(tmp_path, locations, port):
-            east.launch(web={"regions": {"west": f"{origin}/west-0/"}})
+            east.launch(web=tokens | {"regions": {"west": f"{origin}/west-0/"}})
             for prefix in upstreams:
-                west.launch(web={"advertise": origin + prefix})
+                west.launch(web=tokens | {"advertise": origin + prefix})
             await world.start()
+            world.http.headers.update(BEARER)
+            east.node.client.headers.update(BEARER)
             pairs = ((f"{number}/b", f"{number}//b") for number in range(99))
             names = next(pair for pair in pairs if len({*map(west.partition_of, pair)}) == 1)
             changes = [put(name, {"id": name}) for name in names]

@@ -14,12 +14,13 @@ from streams.web.server.lines import begin_lines
 from streams.web.server.statuses import json_error
 from tests.harness.client_drivers import CallFailedError, CommandDriver, GoDriver, PythonDriver
 from tests.harness.memory_region import cancel
-from tests.harness.nginx import nginx, nginx_with, prefix_location
+from tests.harness.nginx import nginx, nginx_with, prefix_location, with_token
 from tests.harness.repository import ROOT
 from tests.harness.waiting import until
 from tests.harness.web_node import ON, added_middleware, one_region, put
 
 NAMES = ["..", "a//b", "a/../b", "a%2Fb", "a?b#c", "ä +&"]
+TOKEN = "t" * 32
 WAIT_S = 30  # below the minute after which nginx gives up on an answer that it has buffered
 
 
@@ -62,8 +63,13 @@ def go_program(tmp_path_factory):
     return program
 
 
+@pytest.fixture(params=["direct", "nginx"])
+def way(request):
+    return request.param
+
+
 @pytest.fixture
-async def node():
+async def node(way, monkeypatch):
     """Has entities, live queries and keys. Each of `faults` serves one request."""
 
     @web.middleware
@@ -72,24 +78,29 @@ async def node():
             return await node.faults.pop(0)(request, handler)
         return await handler(request)
 
+    monkeypatch.setenv("TOKEN", TOKEN)
+    tokens = {} if way == "direct" else {"write_token": {"env": "TOKEN"}, "write_token_reads": True}
     with added_middleware(fail):
-        async with one_region(consensus=ON) as region:
+        async with one_region(consensus=ON, web=tokens) as region:
             node = await region.elected()
+            node.client.headers["Authorization"] = f"Bearer {TOKEN}"
             node.faults = []
             status = node.module("state").status
             await until(lambda: not status()["merged_topic"]["waiting"], WAIT_S, "the filled topic")
             yield node
 
 
-@pytest.fixture(params=["direct", "nginx"])
-async def url(request, node, tmp_path):
-    if request.param == "direct":
+@pytest.fixture
+async def url(way, node, tmp_path):
+    if way == "direct":
         yield node.url
-    elif request.param == "prefix":
-        async with nginx_with(tmp_path, prefix_location("/dwcp", node.url)) as url:
+    elif way == "prefix":
+        async with nginx_with(
+            tmp_path, with_token(TOKEN) + prefix_location("/dwcp", node.url)
+        ) as url:
             yield f"{url}/dwcp/"
     else:
-        async with nginx(tmp_path, node.url) as url:
+        async with nginx(tmp_path, node.url, with_token(TOKEN)) as url:
             yield url
 
 
@@ -181,7 +192,7 @@ async def test_a_live_query_delivers_each_change_as_it_happens(node, client):
         assert await next_match(changes) == "vm-2"
 
 
-@pytest.mark.parametrize("url", ["prefix"], indirect=True)
+@pytest.mark.parametrize("way", ["prefix"])
 async def test_a_path_prefix_is_kept(node, client):
     assert await client.get("a//b", await client.put("a//b", {"n": 1})) == {"n": 1}
     version = await client.swap("jobs/a", 0, {})

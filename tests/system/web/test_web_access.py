@@ -158,6 +158,7 @@ async def test_a_node_that_is_open_is_so_for_its_machine_only() -> None:
             "Origin": "https://compute.example.com",
             "Sec-Fetch-Site": "same-origin",
         },
+        "a local proxy": {"Origin": "http://localhost:1", "Sec-Fetch-Site": "same-origin"},
         "a page of another port": {"Origin": "http://localhost:1", "Sec-Fetch-Site": "same-site"},
         "a page of no origin": {"Origin": "null"},
         "a host that is no address": {"Host": "["},

@@ -36,7 +36,6 @@ def worker(region, ends_by):
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
     command = [sys.executable, "-m", "faust", "-A", "inventory", "worker", f"--web-port={port}"]
-    command += ["--web-bind=127.0.0.1", "--web-host=127.0.0.1"]
     environment = os.environ | {"BROKER": f"kafka://{region.bootstrap}"}
     with subprocess.Popen(command, env=environment) as process:
         try:
