@@ -5,6 +5,7 @@ from typing import Final
 from schemas.errors import DwcpError
 
 HINT: Final = "`dwcp topics --help` lists the ways out"
+TRUNCATED: Final = "LogTruncated"  # the reason of every log that has lost its end
 
 
 class LogTroubleError(DwcpError):
@@ -26,6 +27,7 @@ class LogTruncatedError(LogTroubleError):
     def __init__(self, topic: str, partition: int, seen: int, end: int) -> None:
         text = f"its end offset is {end}, but it had reached {seen}"
         super().__init__(topic, partition, text)
+        self.end = end
 
 
 class LogRewrittenError(LogTroubleError):
@@ -38,7 +40,7 @@ class LogRewrittenError(LogTroubleError):
     @property
     def reason(self) -> str:
         """The same as for a log that is still short: cause and remedy are the same."""
-        return "LogTruncated"
+        return TRUNCATED
 
 
 class LogForkedError(LogTroubleError):
@@ -57,7 +59,7 @@ class LogForkedError(LogTroubleError):
     @property
     def reason(self) -> str:
         """The same as for any log that has lost its end, so that the same alerts fire."""
-        return "LogTruncated"
+        return TRUNCATED
 
 
 class CorruptLogError(LogTroubleError):

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     epilog="""\b
 Restore the topic from an intact replica if you can. Otherwise:
   dwcp.replica.state lost records  Accept it. The peers send them again.
-  dwcp.state was truncated,        Stop its writers, and salvage it. If you
-    recreated or restored          only accept it, counters end wrong.
+  dwcp.state was truncated,        Stop its writers, and salvage it. Only a
+    recreated or restored          region without peers can accept it.
   Retention overran dwcp.state     Evict the region, and give it a new name.
                                    Accept it only if there are no peers.
   Retention overran a link         Accept at the peer, with --origin.
@@ -35,7 +35,7 @@ Restore the topic from an intact replica if you can. Otherwise:
 \b
 Examples:
   dwcp topics accept --region eu-west --partition 3 --bootstrap kafka.eu:9092
-  dwcp topics accept --region eu-west --partition 3 --origin us-east --offset 0
+  dwcp topics accept --region eu-west --partition 3 --origin us-east --offset 5200
   dwcp topics accept --transactional-id dwcp-eu-west-3 --bootstrap kafka.eu:9092
   dwcp topics salvage --from kafka.us:9092 --bootstrap kafka.eu:9092
 """
@@ -47,11 +47,9 @@ def topics() -> None:
 @topics.command()
 @click.option("--region", help="Region of this Kafka cluster.")
 @click.option("--partition", type=click.IntRange(min=0), help="The stopped partition.")
-@click.option("--origin", help="Another region whose topic was truncated or recreated.")
+@click.option("--origin", help="Another region whose expired changes to skip.")
 @click.option("--offset", type=click.IntRange(min=0), help="Next offset to read from --origin.")
-@click.option(
-    "--no-peers", is_flag=True, help="Skip expired changes; safe only if no peer holds them."
-)
+@click.option("--no-peers", is_flag=True, help="Skip expired changes, in a region without peers.")
 @click.option(
     "--transactional-id",
     help="Instead of a partition: save this id's undecided records to a file, and abort them.",

@@ -17,7 +17,10 @@ from schemas.errors import ConfigError, OutcomeUnknownError
 from schemas.registry import encode_event
 from schemas.state_records import MARK
 from streams import topics
+from streams.federation.peers import EVICTED, Peer
 from streams.security.residency import Residency
+from streams.settings_keys import SettingPrefix
+from streams.settings_topic import save_setting
 from streams.state.admin.dump_restorer import DumpRestorer
 from streams.state.admin.offset_reset import accept
 from streams.state.admin.operators import dead_letters, replay_letter, skip_record
@@ -317,6 +320,7 @@ async def test_the_switch_outlasts_snapshots_and_a_replaced_log_gets_another(sit
     assert (await ams.restart()).partition.state.merge_rules("ams") == 2
 
     ams.cluster.recreate(topics.STATE)
+    await save_setting(ams.log, SettingPrefix.PEER + "iad", Peer(state=EVICTED).to_json())
     await accept(ams.log, "ams", 0, {})
     await ams.restart()
     assert ams.stored(topics.STATE)[0].value == SWITCH

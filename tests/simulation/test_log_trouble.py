@@ -18,7 +18,10 @@ from schemas.log_trouble import (
 )
 from schemas.partitioning import partition_of
 from streams import topics
+from streams.federation.peers import EVICTED, Peer
 from streams.links.io.outbound import OutboundLink
+from streams.settings_keys import SettingPrefix
+from streams.settings_topic import save_setting
 from streams.state.admin.offset_reset import accept
 from streams.state.partitions.owning import manager as managers
 from streams.state.partitions.owning.partition import OwnedPartition
@@ -72,6 +75,8 @@ async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Troubled]:
     monkeypatch.setattr(managers, "RETRY_S", 0.02)
     monkeypatch.setattr(managers, "TROUBLE_S", 0.02)
     made = Troubled("ams")
+    # Only a region without peers may accept a loss of its own log.
+    await save_setting(made.log, SettingPrefix.PEER + "iad", Peer(state=EVICTED).to_json())
     made.manager.assign(range(4))
     await made.until_held(*range(4))
     headers = origin_headers(Origin("iad", 1, 0))  # as at offset 0 of our own log
@@ -318,13 +323,13 @@ async def test_a_reset_of_the_groups_offsets_changes_nothing(site: Troubled) -> 
 
 async def test_an_origin_is_not_skipped_while_a_replay_would_bring_it_back(site: Troubled) -> None:
     with pytest.raises(ConfigError, match="stop the nodes gracefully"):
-        await accept(site.log, "ams", 1, {"iad": 0})
+        await accept(site.log, "ams", 1, {"iad": 50})
     await site.until_held(*range(4))
     await site.manager.hand_over()
     await site.manager.close()
-    found = await accept(site.log, "ams", 1, {"iad": 0})
+    found = await accept(site.log, "ams", 1, {"iad": 50})
 
-    assert {"region": "iad", "offset": 0} in found["after"]["origins"]
+    assert {"region": "iad", "offset": 50} in found["after"]["origins"]
 
 
 async def test_a_partition_that_is_not_there_cannot_be_accepted(site: Troubled) -> None:

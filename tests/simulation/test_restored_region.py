@@ -307,21 +307,101 @@ async def test_an_intact_log_raises_no_alarm(last):
 
 
 @simulated
-async def test_peers_go_on_once_an_operator_has_accepted_the_log():
+async def test_accepting_at_a_peer_does_not_hide_a_fork():
     pair = await started(["ab"])
     await forked(pair, 100)
-    await pair.start("a")
-    await pair.sleep(5)
-    (found,) = await salvage(*logs(pair, "a", "b"), is_dry_run=True)
     await pair["b"].node.snapshot()
-    pair.kill("a")
     pair.kill("b")
 
-    await accept(*logs(pair, "b"), "b", 0, {"a": found.from_offset})
-    await accept(*logs(pair, "a"), "a", 0, {})
+    await accept(*logs(pair, "b"), "b", 0, {})
     await pair.start()
-    written = await pair.write("a")
-    await pair.sleep(4)
+    await pair.sleep(10)
 
-    assert written <= pair["b"].entities()
-    assert pair["b"].origin("a")["state"] == "up"
+    assert shown(pair["b"]) == {"n": 35}
+    assert "log_forked" in {row["kind"] for row in pair["b"].node.status()["problems"]}
+
+
+async def damage(federation, how):
+    """Let the log of `a` lose the last ten of its thirty adds, or all; return it as it was."""
+    region = federation["a"]
+    await add(region, 20)
+    await federation.sleep(1)
+    await region.node.snapshot()
+    ((_, end),) = region.cluster.offsets(topics.STATE)
+    await add(region, 10)
+    await federation.sleep(1)
+    intact = back_up(region)[topics.STATE]
+    if how == "recreated":
+        region.cluster.recreate(topics.STATE)
+    else:
+        region.cluster.cut_end(topics.STATE, 0, end)
+    await federation.until(lambda: region.node.manager.troubles, 120, "trouble")
+    federation.kill("a")
+    if how == "grown again":
+        await add(region, 15)
+    return intact
+
+
+@pytest.mark.long_except("recreated")
+@pytest.mark.parametrize("how", ["recreated", "truncated", "grown again"])
+@simulated
+async def test_a_log_that_lost_what_a_peer_holds_is_not_accepted(how):
+    pair = await started(["ab"])
+    await damage(pair, how)
+    (log,) = logs(pair, "a")
+    before = pair["a"].cluster.offsets(topics.SNAPSHOTS)
+
+    for has_peers in (True, False):
+        with pytest.raises(ConfigError, match=f"may be in b, .*{REMEDY}"):
+            await accept(log, "a", 0, {}, has_peers=has_peers)
+    assert pair["a"].cluster.offsets(topics.SNAPSHOTS) == before
+
+
+@simulated
+async def test_a_log_is_accepted_once_an_intact_replica_is_back():
+    pair = await started(["ab"])
+    intact = await damage(pair, "grown again")
+
+    pair["a"].cluster._topics[topics.STATE] = intact
+    await accept(*logs(pair, "a"), "a", 0, {})
+    await pair.start("a")
+    await add(pair["a"], 5)
+    await pair.sleep(5)
+    assert shown(pair["a"]) == shown(pair["b"]) == {"n": 35}
+
+
+@pytest.mark.long_except("join")
+@pytest.mark.parametrize("command", ["join", "leave"])
+@simulated
+async def test_a_region_that_is_only_known_by_a_command_counts_though_it_is_down(command):
+    pair = await federate(["ab"], partition_count=1)
+    a, b = pair
+    a.peers.clear()
+    a.reads_kafka_of = ("b",)
+    await pair.start("a")
+    await a.change_peer("join", "b", addresses=b.link_addresses)
+    if command == "leave":
+        await a.change_peer("leave", "b")
+    await damage(pair, "recreated")
+
+    with pytest.raises(ConfigError, match="may be in b"):
+        await accept(*logs(pair, "a"), "a", 0, {})
+
+
+@pytest.mark.long_except("recreated")
+@pytest.mark.parametrize("how", ["recreated", "truncated"])
+@simulated
+async def test_a_region_that_has_evicted_its_peers_counts_on_from_its_snapshot(how):
+    pair = await started(["ab"])
+    a = pair["a"]
+    await damage(pair, how)
+    a.launch()
+    await pair.sleep(10)
+    await a.change_peer("evict", "b")
+
+    await accept(*logs(pair, "a"), "a", 0, {})
+    await a.settled()
+    await add(a, 5)
+    await pair.sleep(5)
+
+    assert shown(a) == {"n": 25}

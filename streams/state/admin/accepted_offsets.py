@@ -4,11 +4,13 @@ import json
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from connectors.log import NewRecord
+from connectors.log import Headers, NewRecord
 from schemas.registry import Record, encode_event
 from streams import topics
+from streams.state.crdt.entity_records import vector_of
 from streams.state.crdt.partition import BUCKET_COUNT
 from streams.state.snapshots.format import LOGS_KEY, MANIFEST_KEY, TROUBLE_KEY, origin_key
+from streams.state.snapshots.last_records import LastRecords
 
 
 class Bounds(NamedTuple):
@@ -42,12 +44,37 @@ def accepted_manifest(
     }
 
 
-def accepted_records(manifest: Record, ids: Mapping[str, str]) -> list[NewRecord]:
-    """Return what to write into the snapshot topic: the decision, and no trouble any more."""
+def kept_last_records(
+    headers: Headers, before: Record | None, after: Record, region: str
+) -> LastRecords:
+    """Return a manifest's last records of the other regions whose offsets a decision leaves alone.
+
+    Without them, nothing would notice that such a region's log has forked.
+    """
+    stored = LastRecords()
+    stored.load(headers)
+    held, wanted = vector_of(before["origins"] if before else ()), vector_of(after["origins"])
+    unmoved = {origin for origin in held if origin != region and held[origin] == wanted[origin]}
+    return LastRecords(
+        (origin, last)
+        for origin, last in stored.items()
+        if origin in unmoved and last.offset < held[origin]
+    )
+
+
+def accepted_records(
+    manifest: Record, region: str, ids: Mapping[str, str], last_records: LastRecords
+) -> list[NewRecord]:
+    """Return what to write into the snapshot topic: the decision, and no trouble any more.
+
+    The topic ids of other regions' logs stay, so that a recreated one is still refused.
+    """
     return [
-        NewRecord(MANIFEST_KEY, encode_event("SnapshotManifest", manifest)),
+        NewRecord(
+            MANIFEST_KEY, encode_event("SnapshotManifest", manifest), last_records.to_headers()
+        ),
         NewRecord(LOGS_KEY, json.dumps(dict(ids)).encode()),
-        *(NewRecord(origin_key(region), None) for region in manifest["replaced"]),
+        NewRecord(origin_key(region), None),
         NewRecord(TROUBLE_KEY, None),
     ]
 

@@ -1,22 +1,32 @@
 """Carries out what an operator decided about a partition in trouble; for `dwcp topics accept`."""
 
 import json
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from connectors.log import Headers, Log, NewRecord
 from connectors.records import records_until
 from connectors.topic_ids import may_be_same
 from schemas.errors import ConfigError
+from schemas.log_trouble import TRUNCATED
 from schemas.registry import Record, decode_event
+from schemas.wording import shown_names
 from streams import topics
-from streams.state.admin.accepted_offsets import Bounds, accepted_manifest, accepted_records
+from streams.federation.io.stored_members import sharing_regions
+from streams.state.admin.accepted_offsets import (
+    Bounds,
+    accepted_manifest,
+    accepted_records,
+    kept_last_records,
+)
+from streams.state.crdt.entity_records import vector_of
 from streams.state.partitions.owning.manager import writer_name
 from streams.state.records.replication import read_origin
-from streams.state.snapshots.applied_records import find_divergence, from_headers
+from streams.state.snapshots.applied_records import find_divergence, from_headers, has_record
 from streams.state.snapshots.authors import Authors
 from streams.state.snapshots.format import (
     LOGS_KEY,
+    LOST_RECORD,
     MANIFEST_KEY,
     REVIEW_KEY,
     TROUBLE_KEY,
@@ -48,7 +58,7 @@ async def accept(
         region: Its name.
         partition: The partition.
         skip: Next offset to want of other regions' logs.
-        has_peers: Whether another region may hold changes of this one.
+        has_peers: False if the operator gives up changes that have expired.
         before_rewinding: Told by region the offset from which its log may have other records now.
 
     Returns:
@@ -66,8 +76,9 @@ async def accept(
     try:
         bounds, before = await _look(log_, region, partition, skip, has_peers=has_peers)
         after = accepted_manifest(before, region, bounds, skip)
-        records = accepted_records(after, await log_.topic_ids(APPLIED))
-        notes, _ = await _last_notes(log_, region, partition)
+        notes, headers = await _last_notes(log_, region, partition)
+        last_records = kept_last_records(headers, before, after, region)
+        records = accepted_records(after, region, await log_.topic_ids(APPLIED), last_records)
         for key, page in notes.items():
             if key.startswith(PAGE_PREFIX):  # the retry of a write that is lost must store it
                 records.append(NewRecord(key, page_before(page, bounds[topics.STATE].end)))
@@ -123,8 +134,14 @@ async def _look(
         bounds[topics.REPLICA] = replica._replace(start=replica.end)
     if has_peers:
         _check_not_overrun(region, partition, manifest, bounds[topics.STATE])
+    saved = vector_of(manifest["origins"]) if manifest else {}
+    is_covered = own.start <= saved.get(region, 0) <= own.end
+    is_replaced = topics.STATE in {*recreated, *diverged}
+    if is_replaced or not is_covered or await _lacks_its_end(log_, partition, trouble):
+        await _check_alone(log_, region, partition, saved)
     if skip:
         await _check_covered(log_, partition, manifest, bounds[topics.REPLICA], skip)
+        _check_forward(saved, skip)
     return bounds, manifest
 
 
@@ -167,6 +184,45 @@ def _check_not_overrun(
             f"evict {region}` in the other regions, and start it with an empty Kafka under "
             "another name. If no other region holds its changes, add --no-peers",
         )
+
+
+async def _lacks_its_end(log_: Log, partition: int, trouble: Mapping[str, Any]) -> bool:
+    """Tell whether a node saw `dwcp.state` lose records, and nothing proves that they are back.
+
+    Its length proves nothing, because producers go on writing.
+    """
+    if (trouble.get("topic"), trouble.get("reason")) != (topics.STATE, TRUNCATED):
+        return False
+    if LOST_RECORD not in trouble:
+        return True
+    offset, checksum = json.loads(trouble[LOST_RECORD])
+    return not await has_record(log_, (topics.STATE, partition), offset, checksum)
+
+
+async def _check_alone(log_: Log, region: str, partition: int, origins: Iterable[str]) -> None:
+    """Refuse to go on without own changes that another region may hold."""
+    if others := await sharing_regions(log_, region, origins):
+        raise ConfigError(
+            "--partition",
+            partition,
+            f"{topics.STATE} has lost changes that may be in {shown_names(others)}, so counters "
+            f"would go back here. Stop the writers of {region}, and keep both histories with "
+            "`dwcp topics salvage`: its --help has the steps. If those regions are gone for good, "
+            f"or have evicted {region}, first run `dwcp federation evict` for each in {region}",
+        )
+
+
+def _check_forward(saved: Mapping[str, int], skip: Mapping[str, int]) -> None:
+    """Refuse to take offsets of an origin again: its new changes would replace those we hold."""
+    for origin, offset in skip.items():
+        if offset < saved.get(origin, 0):
+            raise ConfigError(
+                "--offset",
+                offset,
+                f"this region holds the changes of {origin} before offset {saved[origin]}, and "
+                f"going back would make counters wrong. If {origin} has lost them, keep both "
+                "histories with `dwcp topics salvage`: its --help has the steps",
+            )
 
 
 async def _check_covered(

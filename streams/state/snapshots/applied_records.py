@@ -190,5 +190,15 @@ async def find_divergence(
     return diverged
 
 
+async def has_record(log: Log, tp: TopicPartition, offset: int, checksum: int) -> bool:
+    """Tell whether a partition holds a record that was applied; raises `LogError`."""
+    topic, partition = tp
+    starts, ends = await log.start_offsets(topic), await log.end_offsets(topic)
+    if not starts[partition] <= offset < ends[partition]:
+        return False
+    records = records_until(log, topic, {partition: offset}, {partition: offset + 1})
+    return checksum in [_checksum(record) async for _, record in records]
+
+
 def _checksum(record: LogRecord) -> int:
     return zlib.crc32(record.value or b"", record.record_time_ms & 0xFFFFFFFF)

@@ -50,6 +50,7 @@ CHUNK_BYTES: Final = 262_144
 MANIFEST_KEY: Final = b"manifest"
 LOGS_KEY: Final = b"logs"
 TROUBLE_KEY: Final = b"trouble"
+LOST_RECORD: Final = "lost_record"  # in that note: the offset and checksum of the last one
 REVIEW_KEY: Final = b"review"
 _ORIGIN_PREFIX: Final = b"origin/"
 # It stands among the origins' keys, and no region has this name.

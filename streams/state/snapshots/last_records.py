@@ -26,7 +26,7 @@ class LastRecord(NamedTuple):
 
 
 class LastRecords(dict[str, LastRecord]):
-    """Of one partition, by origin. `dwcp topics accept` writes a manifest without them."""
+    """Of one partition, by origin. A manifest may lack them."""
 
     def note(self, origin: str, offset: int, time_ms: int) -> None:
         """Remember a record that is durable here, unless a later one is."""

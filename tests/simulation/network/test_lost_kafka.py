@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from connectors.regions import claim_region
+from schemas.errors import ConfigError
 from streams import topics
 from streams.state.admin.offset_reset import accept
 from tests.harness.events import put
@@ -64,14 +65,14 @@ async def test_its_kafka_is_not_read_directly(ams: Region, iad: Region) -> None:
     assert iad.count(topics.REPLICA) == SWITCHES + OLD
 
 
-async def test_an_operator_can_accept_the_new_log(ams: Region, iad: Region) -> None:
+async def test_no_offset_makes_a_peer_take_the_new_log(ams: Region, iad: Region) -> None:
     await iad.manager.snapshot_all()
-    for partition in range(PARTITION_COUNT):
-        await accept(iad.log, "iad", partition, {"ams": 0})
+    for partition, held in iad.manager.cursors("ams").items():
+        with pytest.raises(ConfigError, match="dwcp topics salvage"):
+            await accept(iad.log, "iad", partition, {"ams": 0})
+        await accept(iad.log, "iad", partition, {"ams": held})
     iad = await iad.restarted()
-    both_logs = 2 * SWITCHES + OLD + NEW
-    async with iad.listening(), shipping(ams, "iad", iad.address):
-        await until(lambda: iad.count(topics.REPLICA) == both_logs, WAIT_S, "the new log")
-    iad = await iad.restarted()
+    async with iad.listening(), shipping(ams, "iad", iad.address) as link:
+        await until(lambda: link.status.state == "refused", WAIT_S, "the refusal")
 
-    assert iad.manager.view.store.digest().entity_count == OLD + NEW
+    assert iad.count(topics.REPLICA) == SWITCHES + OLD
