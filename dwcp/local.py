@@ -42,7 +42,6 @@ REGISTRY_PORT: Final = 18_081
 START_ATTEMPTS: Final = 3
 POLL_S: Final = 0.2
 _LAST_LINES: Final = 15
-_MEMBERS_FILE: Final = "members-only"  # older data has none, and keeps admitting unlisted regions
 _REGISTRIES_FILE: Final = "registries.json"
 _LOG_FILE: Final = "up.log"
 _TEMPORARY: Final = "--temporary"
@@ -121,15 +120,6 @@ def local_registries(folder: Path) -> Registries:
         raise ConfigError("path", str(folder / _REGISTRIES_FILE), remedy) from error
 
 
-def node_settings(folder: Path) -> dict[str, Any]:
-    """Return the sections that all nodes in a folder have in common."""
-    return {"link": {"members_only": (folder / _MEMBERS_FILE).exists()}}
-
-
-def _has_data(folder: Path) -> bool:
-    return any(folder.glob("*/kafka"))
-
-
 def start_local(folder: Path, wanted: Wanted) -> dict[str, Any]:
     """Start regions in the background and wait until they are ready; see `find_local`.
 
@@ -155,8 +145,6 @@ def spawn_local(
     (folder / "regions.json").unlink(missing_ok=True)
     if wanted.registries is not None:
         (folder / _REGISTRIES_FILE).write_text(json.dumps(asdict(wanted.registries)))
-    if not _has_data(folder):
-        (folder / _MEMBERS_FILE).touch()
     command = [sys.executable, "-P", "-m", "dwcp.local", *([_TEMPORARY] if is_temporary else [])]
     with (folder / _LOG_FILE).open("wb") as log:
         process = subprocess.Popen(  # noqa: S603 - our own module
@@ -277,7 +265,6 @@ async def _run(folder: Path, topology: str, regions: Sequence[str], *, is_tempor
         folder,
         topology=topology,
         gossip=True,
-        node_config=node_settings(folder),
         registries=local_registries(folder),
         is_killable=True,
     )

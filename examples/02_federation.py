@@ -182,9 +182,8 @@ async def resources(urls: dict[str, str], east: Client) -> None:
 async def main() -> None:
     """Start three regions, make all calls, and stop them."""
     with tempfile.TemporaryDirectory(prefix="dwcp-federation-") as folder:
-        config = {"link": {"members_only": True}}
         names = ("east", "west", "south")
-        cluster = DemoCluster(ClusterSettings(names, Path(folder), node_config=config))
+        cluster = DemoCluster(ClusterSettings(names, Path(folder)))
         try:
             await cluster.start()
             async with Client(cluster.urls["east"], timeout_s=90) as east:

@@ -30,12 +30,17 @@ class Version(NamedTuple):
     change_index: int
 
 
+def is_region(name: str) -> bool:
+    """Tell whether a text can name a region."""
+    return _REGION.fullmatch(name) is not None
+
+
 def check_region(field: str, name: str) -> str:
     """Return `name` if it can name a region: a DNS label.
 
     Raises:
         ConfigError: It cannot.
     """
-    if not _REGION.fullmatch(name):
+    if not is_region(name):
         raise ConfigError(field, name, "a region is named by 1-63 of a-z, 0-9 and inner hyphens")
     return name

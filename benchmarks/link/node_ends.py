@@ -10,7 +10,8 @@ def node_region(name: str) -> Region:
     """Return a region with the bench's certificates."""
     region = Region(name)
     region.tls = link_tls(name)
-    region.identity = replace(region.identity, cluster_id=CLUSTER)
+    others = frozenset({"a", "b"} - {name})
+    region.identity = replace(region.identity, cluster_id=CLUSTER, listed=others)
     return region
 
 

@@ -73,7 +73,8 @@ class Load(Channel):
 
 
 def _identity(region: str) -> Identity:
-    return Identity(CLUSTER, region, f"{region}-1", "", partition_count=1, partitions=())
+    others = frozenset({"a", "b"} - {region})
+    return Identity(CLUSTER, region, f"{region}-1", "", 1, partitions=(), listed=others)
 
 
 async def receive(host: str, _streams: str) -> None:

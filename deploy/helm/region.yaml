@@ -4,7 +4,6 @@ config:
   region: eu-west
   kafka: {bootstrap: "kafka:9092"}
   peers: {us-east: "dwcp.us-east.example:7400"} # the Service dwcp-link there
-  link: {members_only: true}
   web: {plain: true} # tokens cross the pods' network unencrypted; or set `tls`: docs/kubernetes.md
   gossip: {enabled: true}
   state: {partition_count: 12, keep_partition_count: true}

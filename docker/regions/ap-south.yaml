@@ -6,7 +6,6 @@ peers: {eu-west: "node-eu-west:7400", us-east: "node-us-east:7400"}
 gossip: {enabled: true}
 state: {partition_count: 12, keep_partition_count: true}
 link:
-  members_only: true
   listen: "0.0.0.0:7400"
   tls: {ca: /certs/ca.pem, cert: /certs/ap-south.pem, key: /certs/ap-south.key}
 web:

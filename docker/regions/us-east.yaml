@@ -6,7 +6,6 @@ peers: {eu-west: "node-eu-west:7400", ap-south: "node-ap-south:7400"}
 gossip: {enabled: true}
 state: {partition_count: 12, keep_partition_count: true}
 link:
-  members_only: true
   listen: "0.0.0.0:7400"
   tls: {ca: /certs/ca.pem, cert: /certs/us-east.pem, key: /certs/us-east.key}
 web:

@@ -2,11 +2,11 @@
 
 A key is translated, or gets a warning. It is refused if ignoring it could turn a safeguard off.
 
-A key is refused if it contradicts `link.enabled`, `link.plain`, `link.members_only` or
-`state.replicated`, or if it is unknown and looks like a security setting, a misspelling or one of
-DWCP's own. A protection that the node does not give is refused too. It is only a warning in a file
-that has no keys but those of NovaCron's Go structs `Config` and `FederationConfiguration`, because
-such a node must still start after an upgrade.
+A key is refused if it contradicts `link.enabled`, `link.plain` or `state.replicated`, or if it is
+unknown and looks like a security setting, a misspelling or one of DWCP's own. A protection that the
+node does not give is refused too. It is only a warning in a file that has no keys but those of
+NovaCron's Go structs `Config` and `FederationConfiguration`, because such a node must still start
+after an upgrade.
 """
 
 import copy
@@ -83,7 +83,7 @@ _CEILINGS: Final = {
     "baselines.chain_max": 100,
 }
 # These decide what leaves the region and how, so a contradiction is an error.
-_SAFEGUARDS: Final = ("link.plain", "link.enabled", "link.members_only", "state.replicated")
+_SAFEGUARDS: Final = ("link.plain", "link.enabled", "state.replicated")
 _ZSTD_LEVEL_MAX: Final = 19
 # These ask for automatic baselines, unless they are 0.
 _BASELINE_INTERVALS: Final = (
@@ -285,8 +285,6 @@ def _translate(translation: Translation, model: type[Section], entry: Entry) -> 
         _pass_over(translation, model, entry)
     elif not demands:
         translation.warnings.append(f"{origin} has no effect; it turns no protection of a node off")
-    if key == "security.zero_trust" and demands:
-        translation.put(origin, "link.members_only", value=True)
     for demand in demands:
         translation.demands.setdefault(demand, entry)
 

@@ -105,13 +105,13 @@ _NO_TLS_1_2: Final = Demand(
 )
 _BYZANTINE: Final = _impossible(
     "DWCP does not withstand a malicious region, but trusts each one that it links with: if you "
-    "do too, remove this key and set link.members_only to true"
+    "do too, remove this key"
 )
 _NO_JWT: Final = _impossible(
     "a node checks no JWT: set web.read_token and web.write_token, and remove this key"
 )
 _NO_NODE_LIST: Final = _impossible(
-    "a node admits regions: name them in `peers`, set link.members_only, and remove this key"
+    "a node admits regions: name them in `peers`, and remove this key"
 )
 _ONE_CIPHER: Final = _impossible("DWCP encrypts entities with aes-256-gcm: write that")
 

@@ -232,9 +232,7 @@ class LinkConfig(Section):
         description="true: no encryption or peer authentication; never use it on a WAN",
     )
     members_only: bool = Field(
-        default=False,
-        description="true (recommended): only regions that are in `peers`, or have joined, "
-        "may link",
+        default=True, description="only true is accepted; you can leave it out"
     )
     heartbeat_ms: int = Field(1_000, ge=50, description="time between heartbeats")
     silence_ms: int = Field(5_000, ge=150, description="session timeout; at least three heartbeats")
@@ -292,6 +290,12 @@ class LinkConfig(Section):
             yield ConfigError("link.data_streams_max", self.data_streams_max, remedy)
         if self.plain and self.tls.is_given:
             yield ConfigError("link.plain", True, "remove it, or link.tls")  # noqa: FBT003 - the value
+        if not self.members_only:
+            remedy = (
+                "remove it: only regions that are in `peers`, or have joined, may link. First add "
+                "each region that `dwcp status` shows as region_unlisted to `peers`"
+            )
+            yield ConfigError("link.members_only", self.members_only, remedy)
 
 
 class HdeConfig(Section):
@@ -414,10 +418,7 @@ class RegionConfig(Section):
     def warnings(self) -> Iterator[str]:
         """See `Section`."""
         if self.is_linked and "members_only" not in self.link.model_fields_set:
-            yield (
-                "link.members_only is not set, so regions that are not in `peers` may link and "
-                "change state: add `link: {members_only: true}`, or write false to admit them"
-            )
+            yield from self._unnamed_callers()
         if self.compliance and self._asks_for_baselines:
             yield (
                 "NovaCron's keys ask for automatic baselines, which stay off under "
@@ -431,6 +432,14 @@ class RegionConfig(Section):
         if kafka.bootstrap is None and (kafka.client.is_sasl or is_left_empty):
             remedy = "a login is set, but no brokers: name them, or remove kafka.client"
             yield ConfigError("kafka.bootstrap", None, remedy)
+
+    def _unnamed_callers(self) -> Iterator[str]:
+        """Name the signs that the file expects links which only 0.8.0 admits."""
+        rule = "only regions that are in `peers`, or have joined, may link"
+        if not self.peers:
+            yield f"link.listen is set, but `peers` is empty: {rule}"
+        elif relays := sorted({*self.fallback.relays} - self.peers.keys()):
+            yield f"fallback.relays has {', '.join(relays)}, but `peers` does not: {rule}"
 
     def _mirror_problems(self) -> Iterator[ConfigError]:
         sources = {**self.peers, **self.mirror.sources}

@@ -25,12 +25,7 @@ def build_foundation(config: RegionConfig, client: Json, log_: KafkaLog, fail: F
     """Return what all modules share. Each part takes those above it as arguments."""
     has_links = not is_mirror_only(config)
     settings = SettingsView(log_)
-    peers = Peers(
-        config.region,
-        config.peer_addresses,
-        members_only=config.link.members_only,
-        has_links=config.link.enabled,
-    )
+    peers = Peers(config.region, config.peer_addresses, has_links=config.link.enabled)
     store = DirectoryStore(config.region, settings, has_links=has_links)
     row_rules = RowRules(settings, peers, store.directory)
     with_tables = row_rules.added_to if has_links else _without_rows

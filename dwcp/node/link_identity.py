@@ -44,7 +44,7 @@ class LinkIdentity:
             config.state.partition_count,
             partitions=tuple(sorted(partitions.announced)),
             left=peers.left,
-            listed=peers.listed,
+            listed=frozenset(peers.linked),
             log_id=partitions.log_id,
             node_id=self._node_id,
             kafka_id=partitions.log_id if partitions.active else self._kafka_id,

@@ -14,13 +14,15 @@ from dwcp.node.health.outages import Silence, Silences, ago
 from dwcp.node.health.reach import ReachHealth
 from dwcp.node.link_ends import LinkEnds
 from dwcp.node.module import Json
-from streams.federation.problems import member_problems
+from schemas.levels import UNANNOUNCED_LEVEL
+from streams.federation.problems import cut_off, member_problems
 from streams.links.reach import Unreached
 from streams.links.status import ReceiverStatus, SenderStatus
 from streams.monitoring.ages import MEASURE_S
 from streams.monitoring.outages import Standby
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.state.gossip.exchange import Exchange
+from streams.state.gossip.peer_kafkas import PeerKafkas
 from streams.state.gossip.status import OriginRoute, directory_json, origins_json
 
 
@@ -38,6 +40,7 @@ class LinkReport:
         ends: LinkEnds,
         exchange: Exchange,
         fallbacks: Fallbacks,
+        kafkas: PeerKafkas,
     ) -> None:
         self._regions = regions
         self._config = config
@@ -45,9 +48,16 @@ class LinkReport:
         self._exchange = exchange
         self._membership = exchange.membership
         self._fallbacks = fallbacks
+        self._kafkas = kafkas
+        self._is_after_upgrade = False
         self._arrival = StateArrival(exchange, exchange.digests.peers, ends.outgoing)
         self._reach = ReachHealth(config.region)
         self._silences = Silences()
+
+    def note_start(self) -> None:
+        """Learn from our stored entry whether the region ran 0.8.0, before we replace it."""
+        stored = self._membership.directory.entries.get(self._config.region)
+        self._is_after_upgrade = stored is not None and stored.level == UNANNOUNCED_LEVEL
 
     def status(self) -> Json:
         """Return its keys of `/status`."""
@@ -81,11 +91,29 @@ class LinkReport:
         first_hops = {origin: path[0] for origin, path in paths.items()}
         yield from link_problems(outgoing, ends.incoming(), routes, first_hops)
         yield from self._fallbacks.problems(link_severity(outgoing))
-        neighbours = {name: entry.neighbours for name, entry in directory.entries.items()}
-        relays = self._exchange.router.relays()
-        yield from member_problems(membership.peers, membership.callers, relays, neighbours)
+        refused = ends.listener.strangers.recent(time.monotonic())
+        yield from member_problems(
+            membership.peers,
+            directory,
+            self._exchange.router.relays(),
+            refused=refused,
+            once_admitted=self._once_admitted(refused),
+        )
         if ends.tls is not None:
             yield from link_certificate_problems(ends.tls)
+
+    def _once_admitted(self, refused: set[str]) -> set[str]:
+        """Return the regions whose links 0.8.0 admitted, although they were no peers.
+
+        One that we have ever dialled was removed from `peers` on purpose. It counts only if it
+        still calls after an upgrade, because its link then worked until now.
+        """
+        membership = self._membership
+        regions = cut_off(membership.region, membership.directory, membership.standings)
+        removed = set(filter(self._kafkas.was_dialled, regions))
+        if self._is_after_upgrade:
+            removed -= refused
+        return regions - removed
 
     def differences(self) -> Iterator[Problem]:
         """Yield the signs that our state has differed from a peer's."""

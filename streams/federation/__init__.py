@@ -10,7 +10,7 @@ module                holds
 `standings`           whether a region is active, has left or is evicted
 `departures`          why a known region has no link with ours
 `gaps`                what residency rules have kept from our region
-`problems`            warnings about regions and addresses that the configuration does not list
+`problems`            regions and addresses that the configuration does not list
 `io.senders`          a sender for each address and node of each peer, while they come and go
 ====================  ====================================================================
 """

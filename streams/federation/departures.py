@@ -16,14 +16,13 @@ class Departure(Enum):
 
     EVICTED = auto()
     LEFT = auto()  # by a command in this region
-    UNLISTED = auto()  # no configured link leads to it, but it would be admitted
-    REMOVED = auto()  # likewise, and `link.members_only` refuses it
-    DISTANT = auto()  # `link.members_only` refuses it, but neighbours lead to it
+    REMOVED = auto()  # it is no peer, and no configured link leads to it
+    DISTANT = auto()  # it is no peer, but neighbours lead to it
 
     @property
     def is_removal(self) -> bool:
         """Whether the region is meant to get no more of the applications' topics."""
-        return self in (Departure.EVICTED, Departure.REMOVED, Departure.DISTANT)
+        return self is not Departure.LEFT
 
     def describe(self, region: str) -> str:
         """Say what has happened to a region, and how to undo that."""
@@ -48,10 +47,6 @@ def departures(peers: Peers, standings: Mapping[str, Standing]) -> Departures:
             absent[region] = Departure.EVICTED
         elif region in peers.left:
             absent[region] = Departure.LEFT
-        elif region in peers.known:
-            continue
-        elif standing is Standing.LEFT:
-            absent[region] = Departure.REMOVED if peers.members_only else Departure.UNLISTED
-        elif peers.members_only:
-            absent[region] = Departure.DISTANT
+        elif region not in peers.known:
+            absent[region] = Departure.REMOVED if standing is Standing.LEFT else Departure.DISTANT
     return absent

@@ -48,7 +48,6 @@ class Peers:
     Args:
         region: Our own.
         configured: Link addresses of the others, from the configuration file.
-        members_only: Whether only linked regions may come in.
         has_links: Whether this node dials at all; if not, no peer has an address.
 
     Attributes:
@@ -60,24 +59,22 @@ class Peers:
         region: str,
         configured: Mapping[str, Iterable[str]],
         *,
-        members_only: bool = False,
         has_links: bool = True,
     ) -> None:
         self.region = region
         self.configured = {name: tuple(addresses) for name, addresses in configured.items()}
-        self.members_only = members_only
         self._has_links = has_links
         self._stored: dict[str, Peer] = {}
         self.known = {name: self.in_effect(name, Peer()) for name in sorted(configured)}
 
     @property
     def linked(self) -> dict[str, Peer]:
-        """Those that there are links with."""
+        """Those that there are links with. No other may come in."""
         return {name: peer for name, peer in self.known.items() if peer.state == LINKED}
 
     @property
     def left(self) -> frozenset[str]:
-        """Those that may not come in."""
+        """Those that a command has taken out."""
         return frozenset(self.known.keys() - self.linked.keys())
 
     @property
@@ -89,11 +86,6 @@ class Peers:
     def evicted(self) -> frozenset[str]:
         """Those that are gone for good."""
         return self.left - self.members
-
-    @property
-    def listed(self) -> frozenset[str] | None:
-        """The only ones that may come in; None for all that have not left."""
-        return frozenset(self.linked) if self.members_only else None
 
     @property
     def tentative(self) -> frozenset[str]:

@@ -1,39 +1,82 @@
-"""Warnings about members: who takes part although the file does not say so. Pure.
+"""The problems of members: regions and addresses that the file does not list. Pure.
 
-A suggested command never holds a name, because another region may have chosen it.
+Another region may have chosen a name, so a suggested command holds only one that `is_region`.
 """
 
-import json
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
+from collections.abc import Set as AbstractSet
 
+from schemas.ids import is_region
+from streams.federation.directory import Directory
 from streams.federation.peers import Peers
-from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.federation.standings import Standing
+from streams.monitoring.problems import Problem, ProblemKind, Severity, link_with
+
+
+def cut_off(region: str, directory: Directory, standings: Mapping[str, Standing]) -> set[str]:
+    """Return the regions that have sent their entry and dial ours, but that nobody leads to."""
+    entries = directory.entries
+    left = {name for entry in entries.values() for name in entry.left}
+    unreached = {name for name in entries if standings.get(name) is Standing.LEFT} - left
+    return {name for name in unreached if region in entries[name].neighbours and is_region(name)}
 
 
 def member_problems(
     peers: Peers,
-    connected: Collection[str],
+    directory: Directory,
     relays: Mapping[str, str],
-    neighbours: Mapping[str, Collection[str]],
+    *,
+    refused: AbstractSet[str],
+    once_admitted: AbstractSet[str],
 ) -> Iterator[Problem]:
-    """Yield the warnings.
+    """Yield the problems.
 
     Args:
         peers: The table of members.
-        connected: The regions that have a session to this node.
+        directory: Names the peers of each region.
         relays: For each origin whose changes are forwarded, the neighbour that does it.
-        neighbours: The peers of each region, as far as the directory knows them.
+        refused: The regions that keep calling in vain.
+        once_admitted: Those that 0.8.0 let in, although they were no peers.
     """
     yield from _overrides(peers)
-    for region in sorted(set(connected) - peers.known.keys()):
-        yield _warning(
-            ProblemKind.REGION_UNLISTED,
-            f"{region} is not in `peers`, but has a link and may change state here",
-            "add `link: {members_only: true}` to refuse it, "
-            f'or `peers: {{{json.dumps(region)}: "HOST:PORT"}}` to keep it',
-        )
-    for origin in sorted(relays.keys() - peers.known.keys() - set(connected)):
-        yield from _forwarded(peers, origin, relays[origin], neighbours)
+    listed = {name for entry in directory.entries.values() for name in entry.neighbours}
+    for region in sorted({*once_admitted, *refused, *relays} - peers.known.keys()):
+        relay = relays.get(region, "")
+        if region in once_admitted:
+            yield _cut_off(region)
+        elif region in refused:
+            yield _refused(region, relay, peers.region)
+        elif region not in listed and relay in directory.entries:  # 0.8.0 admits such a region
+            yield _warning(
+                ProblemKind.REGION_UNLISTED,
+                f"no region lists {region}; its changes still arrive through {relay}",
+                "add it to `peers` in the regions that it links with, or upgrade those; "
+                "`dwcp federation leave REGION` stops them here",
+            )
+
+
+def _cut_off(region: str) -> Problem:
+    return Problem(
+        "links",
+        ProblemKind.REGION_CUT_OFF,
+        Severity.DEGRADED,
+        f"{region} has linked here without being in `peers`, and is refused now",
+        f"{_how_to_admit(region)}; if it does not, run `dwcp federation leave {region}`",
+        breaks=(link_with(region),),
+    )
+
+
+def _refused(region: str, relay: str, ours: str) -> Problem:
+    cause = f"{region} is not in `peers`, so its link is refused"
+    remedy = f"{_how_to_admit(region)}; otherwise remove {ours} from its `peers`"
+    if relay:
+        cause += f"; its changes still arrive through {relay}"
+        remedy += f", or stop them with `dwcp federation leave {region}`"
+    return _warning(ProblemKind.REGION_UNLISTED, cause, remedy)
+
+
+def _how_to_admit(region: str) -> str:
+    return f"if it belongs here, run `dwcp federation join {region} HOST:PORT`"
 
 
 def _overrides(peers: Peers) -> Iterator[Problem]:
@@ -46,28 +89,6 @@ def _overrides(peers: Peers) -> Iterator[Problem]:
                 f"and not at the file's {', '.join(configured)}",
                 "correct `peers`, or return to it with `dwcp federation join REGION --from-file`",
             )
-
-
-def _forwarded(
-    peers: Peers, origin: str, relay: str, neighbours: Mapping[str, Collection[str]]
-) -> Iterator[Problem]:
-    """Warn of a removal that is half done. An ordinary chain of regions is none."""
-    if relay not in neighbours:  # its release has no directory
-        return
-    listing = sorted(region for region, listed in neighbours.items() if origin in listed)
-    if not listing:
-        cause = f"no region lists {origin}"
-        remedy = "add `link: {members_only: true}` in the regions that it links with"
-    elif peers.region in neighbours.get(origin, ()):
-        cause = f"{origin} lists this region, but is not in `peers`"
-        remedy = f"add it, or remove it in {', '.join(listing)} as well"
-    else:
-        return
-    yield _warning(
-        ProblemKind.REGION_UNLISTED,
-        f"{cause}; its changes still arrive through {relay}",
-        f"{remedy}; `dwcp federation leave REGION` stops them here",
-    )
 
 
 def _warning(kind: ProblemKind, cause: str, remedy: str) -> Problem:

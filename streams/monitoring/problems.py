@@ -63,7 +63,9 @@ class ProblemKind(StrEnum):
     """Warning: The fallback to a peer's Kafka is not known to work. The node tries it every 5
     minutes."""
     REGION_UNLISTED = auto()
-    """Warning: A region that is not in `peers` can change state here."""
+    """Warning: A region that is not in `peers` tries to link, or a neighbour forwards it."""
+    REGION_CUT_OFF = auto()
+    """A region has linked without being in `peers`, as 0.8.0 allowed, and is refused now."""
     ADDRESS_OVERRIDDEN = auto()
     """Warning: A peer is dialled at the address that a `join` stored, and not at the file's."""
     CERTIFICATE_EXPIRED = auto()

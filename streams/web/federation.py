@@ -12,6 +12,7 @@ from streams.federation.gaps import Gaps
 from streams.federation.io.membership import Membership
 from streams.federation.io.senders import PeerSenders
 from streams.federation.peers import EVICTED, LEFT, Peer, Peers
+from streams.federation.standings import PRESENT
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.status import directory_json
 from streams.web.api import peers as api
@@ -81,7 +82,7 @@ def _joined(asked: api.JoinRequest, membership: Membership) -> Peer:
     peers, name = membership.peers, asked.region
     if asked.from_file:
         return peers.joined_from_file(name, asked.addresses)
-    peer = peers.joined(name, asked.addresses, membership.others())
+    peer = peers.joined(name, asked.addresses, membership.with_standing(*PRESENT))
     counted = membership.standings.keys() | (peers.known.keys() - peers.tentative)
     return replace(peer, is_tentative=True) if asked.is_tentative and name not in counted else peer
 

@@ -48,6 +48,7 @@ SETTINGS: Final = LinkSettings(heartbeat_ms=50, credit_bytes=1 << 20)
 # On real sockets no timer may end what a busy machine only delays.
 PATIENT: Final = replace(SETTINGS, silence_ms=120_000)
 PATIENT_STREAMS: Final = StreamSettings(connect_ms=120_000)
+MEMBERS: Final = frozenset({"ams", "bea", "fra", "iad", "sin", "eu-west", "us-east"})
 
 
 class UnreviewedSender(StateSender):
@@ -76,7 +77,15 @@ class Region(MemoryRegion):
         )
         self._retakes: list[asyncio.Task[None]] = []
         log_id = self.cluster.topic_id(topics.STATE)
-        self.identity = Identity("test", name, f"{name}-1", "hash", PARTITION_COUNT, log_id=log_id)
+        self.identity = Identity(
+            "test",
+            name,
+            f"{name}-1",
+            "hash",
+            PARTITION_COUNT,
+            log_id=log_id,
+            listed=MEMBERS - {name},
+        )
         self.address = f"127.0.0.1:{free_port()}"
         self.settings = PATIENT
         self.listener_hooks: dict[str, Any] = {}

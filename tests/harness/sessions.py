@@ -10,8 +10,8 @@ from transport.session.events import CertifiedPeer, Event, Identity, LinkSetting
 from transport.session.inbound import InboundSession
 from transport.session.outbound import OutboundSession
 
-AMS = Identity("federation", "ams", "ams-1", "hash", 2)
-IAD = Identity("federation", "iad", "iad-1", "hash", 2)
+AMS = Identity("federation", "ams", "ams-1", "hash", 2, listed=frozenset({"iad"}))
+IAD = Identity("federation", "iad", "iad-1", "hash", 2, listed=frozenset({"ams"}))
 SETTINGS = LinkSettings(heartbeat_ms=1_000, silence_ms=5_000, credit_bytes=100)
 TOKEN = bytes(range(16))
 MS = 1_000_000

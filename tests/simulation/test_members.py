@@ -1,14 +1,16 @@
 """One table of members decides whom a node dials and admits."""
 
 import json
+from unittest import mock
 
 import pytest
 
 from schemas.errors import LinkClosedError
 from streams import topics
+from streams.federation.io.membership import Membership
+from streams.links.io.listener import REFUSAL_KEPT_S
 from tests.harness.simulated.topology import converged, federate, simulated
-
-MEMBERS_ONLY = {"members_only": True}
+from transport.session.events import Identity
 
 
 async def restart(region, **sections):
@@ -21,6 +23,16 @@ def warnings(region, kind):
     problems = [row for row in region.node.status()["problems"] if row["kind"] == kind]
     assert {row["severity"] for row in problems} <= {"warning"}
     return " ".join(f"{row['cause']}: {row['remedy']}" for row in problems)
+
+
+def problem(region, kind):
+    (row,) = (row for row in region.node.status()["problems"] if row["kind"] == kind)
+    return row
+
+
+def admitting_all():
+    """Let nodes admit any region that has not left, as those of 0.8.0 do."""
+    return mock.patch.object(Identity, "admits", lambda ours, region: region not in ours.left)
 
 
 def link(region, peer):
@@ -40,7 +52,7 @@ async def test_a_removed_region_is_refused_until_it_joins_and_a_join_outlives_a_
     a, b = world
     a.peers.clear()
     a.reads_kafka_of = ("b",)
-    await restart(a, link=MEMBERS_ONLY)
+    await restart(a)
     late = await world.write("b", 4)
     await world.sleep(6)
 
@@ -57,46 +69,99 @@ async def test_a_removed_region_is_refused_until_it_joins_and_a_join_outlives_a_
 
 
 @simulated
-async def test_an_unlisted_region_is_named_wherever_its_changes_arrive_and_can_be_left():
-    world = await federate(["ab", "bc"])
+async def test_a_region_that_nobody_names_changes_nothing_and_both_sides_say_why():
+    world = await federate(["ab", "bc"], partition_count=1)
     a, b, c = world
-    a.configure(link=MEMBERS_ONLY)
     b.peers.remove("c")
-    c.peers.append("a")
     await world.start()
     written = await world.write("c", 4)
-    await world.until(lambda: written <= a.entities(), 15, "gossip")
-    await world.sleep(2)
+    await world.sleep(6)
 
-    assert "`link: {members_only: true}`" in warnings(b, "region_unlisted")
-    assert '`peers: {"c": "HOST:PORT"}`' in warnings(b, "region_unlisted")
+    assert not written & (a.entities() | b.entities())
+    for region in (a, b):
+        assert region.node.membership.directory.entries.keys() == {"a", "b"}
+        assert region.node.status()["health"] == "ok"
+    assert [row["peer"] for row in b.node.status()["links_in"]] == ["a"]
+    assert "`dwcp federation join c HOST:PORT`" in warnings(b, "region_unlisted")
+    assert "`dwcp federation join c HOST:PORT` there" in problem(c, "link_refused")["cause"]
+    assert "run that command in the peer" in problem(c, "link_refused")["remedy"]
+
+    await b.change_peer("join", "c", addresses=c.link_addresses)
+    await world.converge(15)
+    assert warnings(a, "region_unlisted") == warnings(b, "region_unlisted") == ""
+
+
+@pytest.mark.long_except("join")
+@pytest.mark.parametrize("command", ["join", "leave"])
+@simulated
+async def test_a_link_that_an_upgrade_cuts_is_a_problem_until_the_operator_decides(command):
+    world = await federate(["ab", "bc"], partition_count=1)
+    a, b, c = world
+    b.peers.remove("c")
+    with admitting_all():
+        await world.start()
+        early = await world.write("c", 4)
+        await world.until(lambda: early <= a.entities(), 15, "gossip")
+        await world.sleep(2)
     assert "no region lists c" in warnings(a, "region_unlisted")
 
-    await b.change_peer("leave", "c")
-    await world.sleep(1)
+    await c.stop()
+    for _ in range(2):  # neither its silence nor another restart hides it
+        await restart(b)
+        assert problem(b, "region_cut_off")["severity"] == "degraded"
+    remedy = problem(b, "region_cut_off")["remedy"]
+    assert "`dwcp federation join c HOST:PORT`" in remedy
+    assert "`dwcp federation leave c`" in remedy
+    status, answer = await b.node.post("/federation/join", {"region": "c", "addresses": []})
+    assert (status, "host:port" in str(answer)) == (400, True)
+
+    await c.start()
     late = await world.write("c", 4)
-    await world.sleep(3)
-    assert not late & (a.entities() | b.entities())
-    assert warnings(a, "region_unlisted") == warnings(b, "region_unlisted") == ""
+    await b.change_peer(
+        command, "c", **{"addresses": c.link_addresses} if command == "join" else {}
+    )
+    await world.sleep(15)
+    assert a.entities() == b.entities() == (early | late if command == "join" else early)
+    assert a.node.status()["problems"] == b.node.status()["problems"] == []
+
+
+@pytest.mark.long
+@simulated
+async def test_an_upgrade_also_reports_a_former_peer_that_went_on_linking():
+    world = await federate(["ab"], partition_count=1)
+    a, _ = world
+    with admitting_all(), mock.patch.object(Membership, "declare_level"):
+        await world.start()
+        await world.sleep(2)
+        a.peers.clear()
+        a.reads_kafka_of = ("b",)
+        await restart(a)
+        written = await world.write("b", 4)
+        await world.until(lambda: written <= a.entities(), 15, "link")
+
+    await restart(a)
+    await world.sleep(6)
+
+    assert "b has linked here" in problem(a, "region_cut_off")["cause"]
 
 
 @pytest.mark.long
 @simulated
 async def test_a_region_takes_part_until_its_last_neighbour_removes_it():
     world = await federate(["ab", "bc"])
-    world.settings["link"] = MEMBERS_ONLY
     a, b, c = world
     c.peers.append("a")
     await world.start()
     await world.write_everywhere()
     await world.converge(15)
     await world.sleep(2)
-    assert "remove it in b as well" in warnings(a, "region_unlisted")
+    assert "its changes still arrive through b" in warnings(a, "region_unlisted")
 
     c.peers.remove("a")
     await restart(c)
     await world.write_everywhere()
     await world.converge()
+    await world.sleep(REFUSAL_KEPT_S)
     assert warnings(a, "region_unlisted") == "", "a chain is no mistake"
 
     await a.stop()
@@ -176,8 +241,7 @@ async def test_the_file_counts_unless_a_command_gave_an_address():
 @simulated
 async def test_a_mesh_is_healthy_at_each_step_of_a_removal_and_says_what_is_left():
     world = await federate(["ab", "ac", "bc"], partition_count=1)
-    world.settings["link"] = MEMBERS_ONLY
-    a, b, _ = world
+    a, b, c = world
     await world.start()
     await world.write_everywhere()
     await world.converge()
@@ -188,13 +252,18 @@ async def test_a_mesh_is_healthy_at_each_step_of_a_removal_and_says_what_is_left
     await world.converge()
     await world.sleep(12)
     assert a.node.status()["health"] == b.node.status()["health"] == "ok"
-    assert "remove it in b as well" in warnings(a, "region_unlisted")
+    assert "its changes still arrive through b" in warnings(a, "region_unlisted")
 
     b.peers.remove("c")
     await restart(b)
     late = await world.write("c", 4)
     await world.sleep(45)
     assert not late & (a.entities() | b.entities())
+    assert a.node.status()["health"] == b.node.status()["health"] == "ok"
+    assert "c is not in `peers`, so its link is refused" in warnings(b, "region_unlisted")
+
+    await c.stop()
+    await world.sleep(REFUSAL_KEPT_S + 1)
     assert a.node.status()["problems"] == b.node.status()["problems"] == []
 
 

@@ -151,13 +151,28 @@ def test_other_merge_rules_are_refused_with_the_upgrade_step(merge_rules):
     assert f"state.merge_rules = {merge_rules}: remove it" in message
 
 
-@pytest.mark.parametrize("chosen", ["", ", members_only: true", ", members_only: false"])
-def test_a_linked_node_is_warned_until_it_chooses_whom_to_admit(chosen):
-    path = saved(f"peers: {{us: 'us:1'}}\nlink: {{plain: true{chosen}}}")
+def test_admitting_all_regions_is_refused_with_the_upgrade_step():
+    (message,) = messages("link: {members_only: false}")
 
-    texts = dwcp("config", "check", path)["warnings"]
+    assert "remove it: only regions that are in `peers`, or have joined, may link" in message
 
-    assert ("add `link: {members_only: true}`" in str(texts)) == (not chosen)
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ("peers: {us: 'us:1'}\nlink: {plain: true}", ""),
+        ("link: {plain: true, listen: 'eu:1', members_only: true}", ""),
+        ("link: {plain: true, listen: 'eu:1'}", "link.listen is set, but `peers` is empty"),
+        (
+            "peers: {us: 'us:1'}\nlink: {plain: true}\nfallback: {relays: [us, ap]}",
+            "fallback.relays has ap, but `peers` does not",
+        ),
+    ],
+)
+def test_a_file_that_expects_links_from_unnamed_regions_is_warned(text, said):
+    texts = dwcp("config", "check", saved(text))["warnings"]
+
+    assert [text.partition(":")[0] for text in texts if "may link" in text] == [said] * bool(said)
 
 
 RAFT = "consensus: {local: {listen: '127.0.0.1:7500', password: {env: RAFT_PASSWORD}}}"

@@ -37,7 +37,7 @@ def test_a_certificate_covers_only_its_own_name_with_a_suffix():
     hello |= {"protocol_min": 1, "protocol_max": 2, "capabilities": REQUIRED}
 
     def is_admitted(node):
-        listener = Identity("c", "b", "b-1", "", 1)
+        listener = Identity("c", "b", "b-1", "", 1, listed=frozenset("a"))
         return not broken_rule(listener, hello | {"node": node}, CertifiedPeer("c", "a", "a-1"))
 
     assert is_admitted(distinct_name(FIRST, "host", [FIRST, SECOND]))

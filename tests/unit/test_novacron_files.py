@@ -100,7 +100,7 @@ def report(text):
         ),
         (
             APPLICATION + TOKENS + ENCRYPTION,
-            {"link.members_only": True, "link.pacing_mbit_s": 16_000, "link.tls.cert": None},
+            {"link.pacing_mbit_s": 16_000, "link.tls.cert": None},
         ),
         (
             CHART,
@@ -194,7 +194,6 @@ def test_what_is_not_taken_as_written_gets_a_warning(text, warning):
         ("network.enable_tls", True, PLAIN),
         ("network.tls.enabled", True, REMOTE),
         ("network.tls.min_version", "1.3", REMOTE_TLS),
-        ("security.zero_trust", True, TOKENS + "link: {members_only: false}"),
         ("security.mfa_required", True, REMOTE_TLS),
         ("security.authentication", {"provider": "oauth2"}, ""),
         ("security.auth_method", "token", ""),

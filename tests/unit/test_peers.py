@@ -43,11 +43,11 @@ def test_what_cannot_join_is_refused(name: str, addresses: list[str], text: str)
 
 def test_leaving_and_joining_admits_no_region_that_the_file_has_lost_since() -> None:
     before = peers()
-    after = Peers("ams", {"sin": ["sin:1"]}, members_only=True)
+    after = Peers("ams", {"sin": ["sin:1"]})
 
     after.learn("iad", before.joined("iad", []).to_json())
 
-    assert after.listed == {"sin"}
+    assert after.linked.keys() == {"sin"}
 
 
 def test_a_node_without_links_dials_no_stored_address_but_keeps_it() -> None:

@@ -27,7 +27,7 @@ class Identity:
         left: Regions that left the federation and may not come in.
         log_id: Tells our log from an earlier one of the same region; empty while not known.
         capabilities: What this node announces; by default all that it runs at full speed.
-        listed: The only regions that may come in; None for all that have not left.
+        listed: The only regions that may come in.
         node_id: See `NamedNode`. Without one, peers cannot tell the node from its siblings.
         kafka_id: The id that `log_id` has or will have. A node without partitions knows it too.
     """
@@ -42,13 +42,13 @@ class Identity:
     left: frozenset[str] = frozenset()
     log_id: str = ""
     capabilities: frozenset[str] = field(default_factory=_announced)
-    listed: frozenset[str] | None = None
+    listed: frozenset[str] = frozenset()
     node_id: str = ""
     kafka_id: str = ""
 
     def admits(self, region: str) -> bool:
         """Tell whether a region may come in."""
-        return region not in self.left and (self.listed is None or region in self.listed)
+        return region in self.listed and region not in self.left
 
     @property
     def held(self) -> frozenset[int]:

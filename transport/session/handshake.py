@@ -4,7 +4,7 @@ from collections.abc import Collection
 from typing import Final
 
 from schemas.errors import PeerRefusedError, UnexpectedMessageError
-from schemas.ids import NAME_SUFFIX
+from schemas.ids import NAME_SUFFIX, is_region
 from schemas.levels import LOWEST_LEVEL, OWN_LEVEL, RELEASES
 from schemas.registry import Record
 from transport.frame import Frame, FrameDecoder, FrameType, encode_frame
@@ -14,6 +14,7 @@ from transport.session.events import CertifiedPeer, Identity
 UNKNOWN_SESSION: Final = "unknown_session"
 PROTOCOL: Final = "protocol"  # refusal of a peer with which we share no version
 OUTDATED: Final = "outdated"  # refusal of a peer that is below the lowest level
+UNLISTED: Final = "region_unlisted"  # refusal of a region that is no peer
 # HELLO cannot get a field, because it is read before the level is known.
 _KAFKA_ID: Final = "kafka-id="
 _KAFKA_ID_CHARS_MAX: Final = 64
@@ -56,6 +57,7 @@ def broken_rule(
         certified: Whom its certificate names, on an encrypted link.
     """
     said = CertifiedPeer(hello["cluster_id"], hello["region"], hello["node"])
+    joining = said.region if is_region(said.region) else "REGION"  # it is pasted into a shell
     rules = {
         "cluster_id": (
             hello["cluster_id"] == ours.cluster_id,
@@ -98,11 +100,11 @@ def broken_rule(
                 "the address"
             ),
         ),
-        "region_unlisted": (
+        UNLISTED: (
             ours.admits(hello["region"]),
             (
                 f"{ours.region!r} admits only its peers, and {hello['region']!r} is none: add it "
-                "to `peers` there, or run `dwcp federation join REGION HOST:PORT` there"
+                f"to `peers` there, or run `dwcp federation join {joining} HOST:PORT` there"
             ),
         ),
         "partition_count": (

@@ -16,8 +16,13 @@ from streams.monitoring.problems import (
     state_of,
 )
 from streams.state.gossip.status import OriginRoute, Reason
+from transport.session.handshake import UNLISTED
 
 REFUSED_SHARE: Final = 0.05  # of units
+_JOIN_THERE: Final = (
+    "if this region belongs there, run that command in the peer, with the address of this "
+    "region's links; otherwise remove the peer from `peers`"
+)
 
 
 def link_severity(outgoing: Iterable[SenderStatus]) -> Severity:
@@ -47,7 +52,8 @@ def link_problems(
         kind = ProblemKind.LINK_REFUSED if status.state == "refused" else ProblemKind.LINK_DOWN
         breaks = (link_with(peer),) if peer in callers else (link_with(peer), state_of(peer))
         cause = f"{peer}: {status.error or status.state}"
-        yield Problem("links", kind, severity, cause, breaks=breaks)
+        remedy = _JOIN_THERE if status.state == "refused" and status.refusal == UNLISTED else ""
+        yield Problem("links", kind, severity, cause, remedy, breaks=breaks)
     for route in routes:
         if route.reason is None:
             continue

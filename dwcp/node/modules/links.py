@@ -101,7 +101,7 @@ class LinksModule(Module):
         self.ends = ends = LinkEnds(node, plan, channels, self._own_nodes, self._on_peers)
         self.senders = ends.senders
         self._fallbacks = Fallbacks(config, exchange, mirror)
-        self.reporter = LinkReport(config, self.regions, ends, exchange, self._fallbacks)
+        self.reporter = LinkReport(config, self.regions, ends, exchange, self._fallbacks, kafkas)
 
         # What keeps a new region from being ready until its peers have had their say
         self._first_link = FirstLink(
@@ -123,6 +123,7 @@ class LinksModule(Module):
         """Learn who the peers are, and the directory of regions."""
         config = self._node.config
         await self.senders.load()
+        self.reporter.note_start()
         await self.exchange.load()
         if config.is_linked:
             await self._first_link.load()

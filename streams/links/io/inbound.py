@@ -42,7 +42,7 @@ from transport.session.events import (
     PeerLeft,
     Urgent,
 )
-from transport.session.handshake import OUTDATED, PROTOCOL, Greeting, attached
+from transport.session.handshake import OUTDATED, PROTOCOL, UNLISTED, Greeting, attached
 from transport.session.inbound import InboundSession, flow_limits
 
 log = structlog.get_logger(__name__)
@@ -157,7 +157,7 @@ class InboundLink:
             for event in self.session.receive_control(self._greeting.data, now_ns, wall_ms):
                 await self._handle(event)
         except PeerRefusedError as error:
-            if error.reason_code in (PROTOCOL, OUTDATED):
+            if error.reason_code in (PROTOCOL, OUTDATED, UNLISTED):
                 self._listener.note_refusal(self, error)
             raise
         finally:

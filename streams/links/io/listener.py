@@ -6,6 +6,7 @@ share no partition have a session too.
 """
 
 import asyncio
+import time
 from collections import deque
 from collections.abc import Iterator
 from typing import Final
@@ -21,6 +22,7 @@ from streams.links.io.inbound import InboundLink
 from streams.links.io.inbound_settings import InboundSettings
 from streams.links.reach import Unreached, unreached_in
 from streams.links.status import ReceiverStatus
+from streams.links.strangers import Strangers
 from transport.aio.accept_queue import AcceptQueue
 from transport.aio.listener import Listener
 from transport.aio.wire import Wire
@@ -42,11 +44,13 @@ class LinkListener:
     Attributes:
         status: By origin region and node.
         refused: Connections turned away since the start, by reason.
+        strangers: The regions that keep calling, although they are no peers.
     """
 
     def __init__(self, incoming: InboundSettings) -> None:
         self.incoming = incoming
         self.status: dict[tuple[str, str], ReceiverStatus] = {}
+        self.strangers = Strangers(REFUSAL_KEPT_S)
         self._by_token: dict[bytes, InboundLink] = {}
         self._past_tokens: deque[bytes] = deque(maxlen=SESSIONS_MAX)
         self._takings: list[InboundLink] = []
@@ -143,7 +147,10 @@ class LinkListener:
 
     def note_refusal(self, link: InboundLink, error: PeerRefusedError) -> None:
         """Show in the status that a peer was refused; the number of rows is bounded."""
-        if len(self.status) < SESSIONS_MAX:
+        region = link.session.peer_region
+        if not link.session.identity.admits(region):  # it must not take the row of a peer
+            self.strangers.note(region, time.monotonic())
+        elif len(self.status) < SESSIONS_MAX:
             status = self.status_of(link)
             key = (status.peer, status.node)
             # A new row is `up` too. One with sessions is that of another node of this name.

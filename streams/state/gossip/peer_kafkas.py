@@ -75,6 +75,10 @@ class PeerKafkas:
             if kafka_id and self._listed_ids.get(port.peer) != kafka_id:
                 await self._view.save({PREFIX + port.peer: kafka_id})
 
+    def was_dialled(self, region: str) -> bool:
+        """Tell whether a region has ever answered at an address that we had for it."""
+        return region in self._listed_ids
+
     @property
     def _ports(self) -> list[_Port]:
         return [*self._callers, *self._dialled]

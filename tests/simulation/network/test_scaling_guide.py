@@ -7,7 +7,7 @@ from tests.harness.simulated.nodes.world import LEAN, Timers, World
 from tests.harness.waiting import pause_s
 
 PAGE = (ROOT / "docs/scaling.md").read_text()
-SETTINGS = LEAN | {"state": {"partition_count": 1}, "link": {"members_only": True}}
+SETTINGS = LEAN | {"state": {"partition_count": 1}}
 
 
 async def types(*lines):

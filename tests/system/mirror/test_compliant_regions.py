@@ -136,7 +136,7 @@ class Federation(contextlib.AsyncExitStack):
             "state": {"partition_count": 2},
             "forecast": {"enabled": False},
             "placement": {"enabled": False},
-            "link": {"tls": tls, "members_only": True, "silence_ms": 20_000},
+            "link": {"tls": tls, "silence_ms": 20_000},
             "peers": {other: [*map(self._addresses.get, nodes)] for other, nodes in others.items()},
             "web": {
                 "tls": tls,

@@ -3,9 +3,7 @@
 import pytest
 from click.testing import CliRunner
 
-from dwcp import local
 from dwcp.cli import main
-from schemas.errors import NodeError
 
 
 @pytest.fixture
@@ -22,15 +20,3 @@ def folder(tmp_path, monkeypatch):
 def test_up_accepts_only_merge_rules_2(rules, said):
     assert said in CliRunner().invoke(main, ["up", "--merge-rules", rules]).output
     assert "merge-rules" not in CliRunner().invoke(main, ["up", "--help"]).output
-
-
-@pytest.mark.parametrize("has_data", [False, True])
-def test_old_data_gets_the_defaults_but_keeps_admitting_unlisted_regions(folder, has_data):
-    if has_data:
-        (folder / "east" / "kafka").mkdir(parents=True)
-        (folder / "merge-rules.txt").write_text("1\n")
-
-    with pytest.raises(NodeError, match="did not start"):
-        local.start_local(folder, local.Wanted(["east"]))
-
-    assert local.node_settings(folder) == {"link": {"members_only": not has_data}}

@@ -33,7 +33,6 @@ PARTITION_COUNT = 3
 PATIENT = "patients/ada-lovelace"
 COUNTERS = [PATIENT, *(f"counters/{number}" for number in range(12))]
 SETTINGS = {
-    "link": {"members_only": True},
     "state": {"snapshot_interval_s": 2},
     "residency": {"key_spaces": {"patients": ["east", "west"]}},
     **{module: {"enabled": False} for module in ("forecast", "placement", "consensus")},

@@ -52,7 +52,7 @@ async def unlist(gone, *regions):
     gone.kill()
     for region in regions:
         region.peers = [other.name for other in regions if other is not region]
-        await region.restart(link={"members_only": True})
+        await region.restart()
 
 
 async def follow_advice(region, command):
@@ -152,7 +152,7 @@ async def test_a_former_peer_behind_a_neighbour_still_gets_logs_but_no_topics():
         world.blocked |= {("a", "c"), ("c", "a")}
         for region in (a, c):
             region.peers = ["b"]
-            await region.restart(link={"members_only": True})
+            await region.restart()
         assert await problems(a) == []
         await follow_advice(c, "remove orders")
         assert await problems(c) == []
