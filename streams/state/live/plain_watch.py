@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import json
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from collections.abc import Set as AbstractSet
@@ -14,6 +13,7 @@ from connectors.timing import wait_for_event
 from schemas.errors import DwcpError, NodeError, PartitionNotHeldError
 from streams.state.queries.client_table import ClientTable, IdBudget
 from streams.state.queries.filters import Filter
+from streams.state.reads.documents import id_in_line
 
 WATCH_PENDING_MAX: Final = 10_000  # entities, not changes: what is not read yet is coalesced
 WATCH_PENDING_BYTES_MAX: Final = 32 << 20
@@ -148,7 +148,7 @@ class PlainWatch:
     async def _follow(self, url: str, lines_at: OwnersLines, has_begun: asyncio.Event) -> None:
         try:
             async for line in lines_at(url, has_begun.set):
-                self._queue(json.loads(line)["entity"], line)
+                self._queue(id_in_line(line), line)
             self.fail(NodeStoppedError(f"{url} ended: dump and watch again"))
         except NodeError as error:
             self.fail(NodeError(f"{error}: dump and watch again"))

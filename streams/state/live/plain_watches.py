@@ -131,7 +131,7 @@ class PlainWatches:
         entity = self._view.shown(stored)
         if not entity.is_visible or not self._change_of(entity).matches(wanted):
             return b""
-        return f"{change_json(entity, self._view)}\n".encode()
+        return self._view.renderings.shared(entity, _line_of, self._view)
 
     async def _take_census(self) -> None:
         watches = [*self._uncounted, *self.watches.guessing]
@@ -163,6 +163,10 @@ class PlainWatches:
             )
         read_document = partial(self._view.document, entity)
         return EntityChange(entity.entity_id, entity.entity_type, read_document)
+
+
+def _line_of(entity: Entity, view: StateView) -> bytes:
+    return f"{change_json(entity, view)}\n".encode()
 
 
 def _removal(change: EntityChange, entity_type: str) -> bytes:

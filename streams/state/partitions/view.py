@@ -11,6 +11,7 @@ from streams.state.crdt.field_types import Merges, Opened
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.store import StateStore
 from streams.state.partitions.progress import Progress
+from streams.state.partitions.renderings import Renderings
 from streams.state.partitions.staleness import Staleness
 from streams.state.records.last_writes import LastWrite, last_writes
 from streams.state.snapshots.loading import SnapshotLoad
@@ -53,6 +54,7 @@ class StateView:
         self.staleness = Staleness(log_)
         self.watchers: set[Callable[[list[Entity]], None]] = set()
         self.record_watchers: set[Callable[[str, LogRecord], None]] = set()
+        self.renderings = Renderings(self._readable_of, decrypts=opened is not None)
         self._log = log_
 
     def shown(self, entity: Entity) -> Entity:
@@ -64,8 +66,14 @@ class StateView:
         return self.store.get(entity.entity_id) or entity
 
     def document(self, entity: Entity) -> dict[str, Any] | None:
-        """Return an entity's document as readers of this node see it."""
+        """Return an entity's document as readers of this node see it. They may share it."""
+        return self.renderings.shared(entity, self._materialise)
+
+    def _materialise(self, entity: Entity) -> dict[str, Any] | None:
         return entity.materialise(self.merges.get(entity.entity_type), self.opened)
+
+    def _readable_of(self, entity_id: str) -> PartitionState | None:
+        return self.readable.get(self.store.partition_of(entity_id))
 
     async def last_writes(self, entity: Entity, count: int) -> list[LastWrite]:
         """Return an entity's last writes, the newest first."""

@@ -7,14 +7,13 @@ never decrypts. Applying a change only notes the entity's id, and `step` does th
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import Merges
 from streams.state.crdt.partition import PartitionState
+from streams.state.crdt.reading_cost import PART_BYTES, cost_bytes
 from streams.state.queries.filters import Equality
 from streams.state.queries.value_hashes import Hashes, ValueHashes, value_hash
 
 STEP_BYTES: Final = 256 << 10  # of documents in one turn of the event loop: a few milliseconds
-PART_BYTES: Final = 200  # what handling an entity or a field costs, in bytes of text
 
 
 class FieldIndex:
@@ -83,10 +82,3 @@ class FieldIndex:
                     ids.add(entity_id)
                 elif ids != entity_id:
                     by_hash[new] = {ids, entity_id}
-
-
-def cost_bytes(entity: Entity) -> int:
-    """Return about how much work it is to read an entity."""
-    if entity.is_compressed:  # hidden, so nobody reads its content
-        return PART_BYTES
-    return len(entity.document or "") + PART_BYTES * (1 + len(entity.fields))

@@ -1,11 +1,14 @@
 """Runs queries on a node's partitions, in steps between which records are applied.
 
 A result is no snapshot. It has each entity that matches for the whole time of the query, once.
+
+All queries of a node take their steps in turn. So a write, which needs dozens of turns of the event
+loop, waits no longer beside many scans than beside one.
 """
 
 import asyncio
 import heapq
-from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import chain, repeat
 from typing import Final
@@ -13,8 +16,9 @@ from typing import Final
 from schemas.patching import pointer, segments
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
+from streams.state.crdt.reading_cost import PART_BYTES, cost_bytes
 from streams.state.partitions.view import StateView
-from streams.state.queries.field_index import PART_BYTES, STEP_BYTES, FieldIndex, cost_bytes
+from streams.state.queries.field_index import STEP_BYTES, FieldIndex
 from streams.state.queries.filters import Filter
 from streams.state.queries.id_order import IdOrder, id_range
 
@@ -41,6 +45,7 @@ class Search:
         self._view = view
         self._indexes = [pointer(segments(path)) for path in indexes]
         self._partitions: dict[PartitionState, _Partition] = {}
+        self._turn = asyncio.Lock()
 
     async def run(self) -> None:
         """Keep the indexes current, and free those of partitions that have moved."""
@@ -57,7 +62,7 @@ class Search:
         states: Collection[PartitionState],
         wanted: Filter,
         after: str | None,
-        pause: Callable[[], Awaitable[None]],
+        after_step: Callable[[], None] = lambda: None,
     ) -> AsyncGenerator[Entity, None]:
         """Yield entities at a moment when they match; without `where`, also hidden ones.
 
@@ -65,7 +70,7 @@ class Search:
             states: Of the partitions to search.
             wanted: The filter.
             after: They follow this id, in order; None for any order.
-            pause: Awaited after each step.
+            after_step: May raise, to end a search that yields nothing for long.
         """
         runs: list[_Run] = []
         for partition in map(self._partition, states):
@@ -80,8 +85,13 @@ class Search:
                 if has_values(entity, wanted, self._view):
                     yield entity
             if room_bytes < 0:
-                await pause()
+                await self._next_turn()
+                after_step()
                 room_bytes = STEP_BYTES
+
+    async def _next_turn(self) -> None:
+        async with self._turn:
+            await asyncio.sleep(0)
 
     def _partition(self, state: PartitionState) -> _Partition:
         if state not in self._partitions:
@@ -96,7 +106,7 @@ class Search:
         if index is None or not indexed:
             if after is None:
                 return [zip(list(state.entities), repeat(state.read))]
-            return await _ordered_runs(partition.order, wanted.prefix, after, state.read)
+            return await self._ordered_runs(partition.order, wanted.prefix, after, state.read)
         await _update(partition)
         ids, encrypted = min(map(index.candidates, indexed), key=len), index.encrypted
         if after is None:
@@ -108,7 +118,20 @@ class Search:
         def candidate(entity_id: str) -> Entity | None:
             return state.read(entity_id) if entity_id in ids or entity_id in encrypted else None
 
-        return await _ordered_runs(partition.order, wanted.prefix, after, candidate)
+        return await self._ordered_runs(partition.order, wanted.prefix, after, candidate)
+
+    async def _ordered_runs(
+        self, order: IdOrder, prefix: str, after: str, look_up: _LookUp
+    ) -> list[_Run]:
+        runs: list[_Run] = []
+        room = SORTED_MAX
+        for bucket in range(BUCKET_COUNT):
+            ids, sorted_count = order.ids(bucket)
+            runs.append(zip(id_range(ids, prefix, after), repeat(look_up)))
+            if (room := room - sorted_count) < 0:
+                await self._next_turn()
+                room = SORTED_MAX
+        return runs
 
 
 def has_values(entity: Entity, wanted: Filter, view: StateView) -> bool:
@@ -127,15 +150,3 @@ async def _update(partition: _Partition) -> None:
             partition.index.begin_update()
             while partition.index.step():  # noqa: ASYNC110 - it works, and waits for nothing
                 await asyncio.sleep(0)
-
-
-async def _ordered_runs(order: IdOrder, prefix: str, after: str, look_up: _LookUp) -> list[_Run]:
-    runs: list[_Run] = []
-    room = SORTED_MAX
-    for bucket in range(BUCKET_COUNT):
-        ids, sorted_count = order.ids(bucket)
-        runs.append(zip(id_range(ids, prefix, after), repeat(look_up)))
-        if (room := room - sorted_count) < 0:
-            await asyncio.sleep(0)
-            room = SORTED_MAX
-    return runs

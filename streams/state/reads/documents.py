@@ -1,9 +1,11 @@
 """Entities as JSON text for readers."""
 
 import json
+import re
 from typing import Any, Final
 
 from connectors.ciphertext.jwe import START
+from schemas.errors import NodeError
 from schemas.lifetimes import TTL, split_lifetime
 from schemas.patching import plain_value
 from schemas.stamp_counts import count_of
@@ -17,6 +19,7 @@ from streams.state.records.last_writes import LastWrite
 from streams.state.rules.steps import UNWRITTEN
 from streams.state.writes.conditions import content_etag_of, etag_of
 
+_ID: Final = re.compile(rb'\{"entity": ?("(?:[^"\\]|\\.)*")')  # begins every line
 _EMPTY: Final[tuple[Any, ...]] = (0, [], [None], {}, None)
 
 
@@ -30,17 +33,37 @@ def entity_json(entity: Entity, view: StateView, *, with_types: bool = True) -> 
         return None
     text = entity.document if entity.has_only_document else None
     if text is None or (view.opened and START in text):
-        shown = view.document(entity)
-        document = json.dumps(shown, ensure_ascii=False, separators=(",", ":"))
+        document = document_json(entity, view)
     else:
         document = text.replace("\n", " ").replace("\r", " ")  # a row may be indented
     name = json.dumps(entity.entity_id, ensure_ascii=False)
     kind = json.dumps(entity.entity_type, ensure_ascii=False)
-    typed = [field._asdict() for field in typed_fields(entity)] if with_types else []
-    extra = f',"typed_fields":{json.dumps(typed, ensure_ascii=False)}' if typed else ""
-    if with_types and entity.lifetime and (ttl_s := entity.lifetime.read()):
-        extra += f',"{TTL}":{ttl_s}'
+    extra = view.renderings.shared(entity, _types_json) if with_types and entity.fields else ""
     return f'{{"entity":{name},"type":{kind},"document":{document}{extra}}}'
+
+
+def document_json(entity: Entity, view: StateView) -> str:
+    """Return `StateView.document` as text."""
+    return view.renderings.shared(entity, _document_json, view)
+
+
+def _document_json(entity: Entity, view: StateView) -> str:
+    return json.dumps(view.document(entity), ensure_ascii=False, separators=(",", ":"))
+
+
+def _types_json(entity: Entity) -> str:
+    typed = [field._asdict() for field in typed_fields(entity)]
+    text = f',"typed_fields":{json.dumps(typed, ensure_ascii=False)}' if typed else ""
+    if entity.lifetime and (ttl_s := entity.lifetime.read()):
+        text += f',"{TTL}":{ttl_s}'
+    return text
+
+
+def id_in_line(line: bytes) -> str:
+    """Return the entity of another node's line, without parsing its document."""
+    if (quoted := _ID.match(line)) is None:
+        raise NodeError(f"another node sent a line without an entity: {line[:100]!r}")
+    return str(json.loads(quoted[1]))
 
 
 def merged_json(entity: Entity) -> str | None:
@@ -105,7 +128,10 @@ def write_json(write: LastWrite, view: StateView) -> dict[str, Any]:
 
 
 def entity_detail(stored: Entity, state: PartitionState, view: StateView) -> dict[str, Any]:
-    """Return an entity with the version of its newest write, which may be a delete."""
+    """Return an entity with the version of its newest write, which may be a delete.
+
+    Its `document` is JSON text, which `detail_bytes` passes on as it is.
+    """
     entity = state.shown(stored)
     version = entity.newest
     if version is not None and version.offset == UNWRITTEN:
@@ -115,7 +141,7 @@ def entity_detail(stored: Entity, state: PartitionState, view: StateView) -> dic
     return {
         "entity": entity.entity_id,
         "type": entity.entity_type,
-        "document": view.document(entity),
+        "document": document_json(entity, view),
         "version": {
             "wall_ms": version.stamp >> 16,
             "count": count_of(version.stamp),
@@ -123,7 +149,15 @@ def entity_detail(stored: Entity, state: PartitionState, view: StateView) -> dic
             "offset": version.offset,
             "index": version.change_index,
         },
-        "etag": etag_of(entity),
+        "etag": view.renderings.shared(entity, etag_of),
         **({TTL: ttl_s, "expires_at_ms": entity.deadline_ms} if ttl_s else {}),
-        **({"content_etag": content_etag_of(entity)} if ttl_s else {}),
+        **({"content_etag": view.renderings.shared(entity, content_etag_of)} if ttl_s else {}),
     }
+
+
+def detail_bytes(detail: dict[str, Any]) -> bytes:
+    """Return the JSON of an `entity_detail` and of further keys."""
+    # No id or type can hold this text, because its quotes would be escaped there.
+    head, _, tail = json.dumps(detail | {"document": None}).partition(', "document": null')
+    text = f'{head}, "document": {detail["document"]}{tail}'
+    return text.encode(errors="backslashreplace")  # a lone surrogate gets JSON's escape

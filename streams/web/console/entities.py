@@ -1,8 +1,6 @@
 """The HTTP route that finds entities."""
 
-import asyncio
 import contextlib
-from functools import partial
 
 from aiohttp import web
 
@@ -51,7 +49,7 @@ async def _summaries(
     wanted = Filter("", query.type or None)
     after, *_ = page_start(query) or ("",)
     states, summaries = list(view.store.partitions.values()), []
-    entities = search.find(states, wanted, str(after), partial(asyncio.sleep, 0))
+    entities = search.find(states, wanted, str(after))
     async with contextlib.aclosing(entities):
         async for entity in entities:
             if query.search in entity.entity_id and (summary := _summary(entity)):

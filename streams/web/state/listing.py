@@ -6,10 +6,7 @@ For a page, each node sends its first `limit` entities in order, and this one me
 import asyncio
 import contextlib
 import heapq
-import json
-import re
 from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
-from typing import Final
 
 from aiohttp import web
 
@@ -23,6 +20,7 @@ from streams.state.reads.documents import (
     entity_json,
     entity_or_expired_json,
     entity_or_tombstone_json,
+    id_in_line,
     merged_json,
 )
 from streams.web.api.state import ListQuery
@@ -30,8 +28,6 @@ from streams.web.server.call import Call
 from streams.web.server.forwarding import FILTERED, MET, OwnerAwayError
 from streams.web.server.lines import begin_lines, end_marker, error_line
 from streams.web.state.reading import CHECK_PREFIX, Holders, RegionReader
-
-_ID: Final = re.compile(rb'\{"entity": ?("(?:[^"\\]|\\.)*")')  # begins every line
 
 _Lines = AsyncGenerator[bytes, None]
 
@@ -100,7 +96,7 @@ class Listing:
             except OwnerAwayError:
                 if after is None or last_line is None:
                     raise
-                after = _id_of(last_line)
+                after = id_in_line(last_line)
             else:
                 return
 
@@ -153,7 +149,7 @@ class Listing:
         return bytes(chunk)
 
     async def _own_lines(self, states: Collection[PartitionState], after: str | None) -> _Lines:
-        entities = self._search.find(states, self._filter, after, self._pause)
+        entities = self._search.find(states, self._filter, after, self._require_client)
         async with contextlib.aclosing(entities):
             async for entity in entities:
                 if line := self._line(entity):
@@ -168,17 +164,10 @@ class Listing:
         line_of = entity_or_expired_json if any(query.expired) else entity_json
         return line_of(entity, self._view)
 
-    async def _pause(self) -> None:
-        """Let records be applied. A scan without matches would not notice that its client left."""
-        await asyncio.sleep(0)
+    def _require_client(self) -> None:
+        """A scan without matches would not notice that its client left."""
         if self._call.has_left:
             raise ConnectionResetError("the client has left")
-
-
-def _id_of(line: bytes) -> str:
-    if (quoted := _ID.match(line)) is None:
-        raise NodeError(f"another node sent a line without an entity: {line[:100]!r}")
-    return str(json.loads(quoted[1]))
 
 
 async def _keep_alive(response: web.StreamResponse) -> None:
@@ -200,7 +189,7 @@ async def _merged(sources: Sequence[_Lines]) -> _Lines:
 
     async def advance(number: int) -> None:
         if line := await anext(sources[number], None):
-            heapq.heappush(heads, (_id_of(line), number, line))
+            heapq.heappush(heads, (id_in_line(line), number, line))
 
     # All nodes search at once. None may still be running when its generator is closed.
     for error in await asyncio.gather(*map(advance, range(len(sources))), return_exceptions=True):

@@ -12,9 +12,11 @@ from aiohttp import web
 from schemas.errors import NodeError, NotYetError, PartitionNotHeldError, PreconditionFailedError
 from schemas.tokens import read_tokens
 from streams.state.partitions.view import StateView
+from streams.state.reads.documents import detail_bytes
 from streams.state.reads.entity import NotFoundError, read_entity
 from streams.state.reads.freshness import Demands, Freshness
 from streams.state.repair.private import writers
+from streams.web.api.operation import JSON
 from streams.web.api.state import EntityHeaders, EntityQuery, FilterQuery, FreshQuery
 from streams.web.server.call import REGION, Call
 from streams.web.server.forwarding import PARTITIONS, Forwarder
@@ -103,7 +105,8 @@ class RegionReader:
             # Earlier versions may be anybody's.
             regions = state.origins() if count or stored is None else set(writers(stored))
             self.forwarder.gate.check(call, regions)
-        return web.json_response(entity, headers={"ETag": entity["etag"]})
+        body, headers = detail_bytes(entity), {"ETag": entity["etag"]}
+        return web.Response(body=body, content_type=JSON, charset="utf-8", headers=headers)
 
     async def _meet_at(
         self, url: str, call: _FilterCall, partitions: list[int], demands: Demands

@@ -213,11 +213,11 @@ async def test_a_query_sees_encrypted_values_only_while_a_read_does(indexes, tmp
 async def test_an_index_spares_the_scan_and_a_scan_pauses(monkeypatch):
     compared, pauses, has_values = [], [], search.has_values
 
-    async def pause(_):
+    def pause(_):
         pauses.append(len(compared))
 
     monkeypatch.setattr(search, "has_values", lambda *a: compared.append(a) or has_values(*a))
-    monkeypatch.setattr(listing.Listing, "_pause", pause)
+    monkeypatch.setattr(listing.Listing, "_require_client", pause)
     async with WebRegion(indexes=["/host"]) as region:
         for n in range(100):
             await region.produce(put(f"vm-{n}", {"host": n, "rack": n, "text": "x" * 30_000}))
