@@ -39,6 +39,9 @@ func (c *Client) httpClient() *http.Client {
 	client := *cmp.Or(c.HTTP, http.DefaultClient)
 	callersCheck := client.CheckRedirect
 	client.CheckRedirect = func(next *http.Request, via []*http.Request) error {
+		if via[0].URL.Scheme == "https" && next.URL.Scheme != "https" {
+			next.Header.Del("Authorization") // net/http keeps it for the same host, even in clear text
+		}
 		switch {
 		case next.Method != via[0].Method:
 			message := fmt.Sprintf("%s redirects to %s: use that address", via[0].URL.Redacted(), next.URL.Redacted())

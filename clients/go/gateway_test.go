@@ -42,6 +42,17 @@ func TestOnlyARedirectThatKeepsTheMethodIsFollowed(t *testing.T) {
 	}
 }
 
+func TestARedirectTakesNoTokenOutOfTLS(t *testing.T) {
+	plain := clientOf(t, func(w http.ResponseWriter, r *http.Request) {
+		equal(t, r.Header.Get("Authorization"), "")
+		io.WriteString(w, entityLine)
+	})
+	proxy := httptest.NewTLSServer(http.RedirectHandler(plain.URL, http.StatusTemporaryRedirect))
+	defer proxy.Close()
+	client := &Client{URL: proxy.URL, HTTP: proxy.Client(), ReadToken: "secret"}
+	must(client.Get(t.Context(), "a/b", ReadOptions{}))
+}
+
 func TestAForeignAnswerIsNoSuccess(t *testing.T) {
 	for _, status := range []int{200, 202, 504} {
 		for _, body := range []string{`{"message": "ok"}`, `{"error": {}}`, "{}", "[]", "null", "", "<p>"} {
