@@ -4,7 +4,7 @@ config:
   region: eu-west
   kafka: {bootstrap: "kafka:9092"}
   peers: {us-east: "dwcp.us-east.example:7400"} # the Service dwcp-link there
-  web: {plain: true} # tokens cross the pods' network unencrypted; or set `tls`: docs/kubernetes.md
+  web: {plain: true} # tokens cross the pods' network unencrypted; https.yaml turns TLS on
   gossip: {enabled: true}
   state: {partition_count: 12, keep_partition_count: true}
   # With three brokers or more, add `replication_factor: 3` to `state`.

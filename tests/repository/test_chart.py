@@ -1,7 +1,6 @@
 """What the Helm chart renders, and which values it refuses."""
 
 import os
-import re
 import subprocess
 
 import kubernetes_validate
@@ -153,11 +152,8 @@ def test_empty_sections_need_no_disk():
     assert render(with_config(consensus={"local": None}, move=None))
 
 
-def test_the_guides_values_let_the_links_certificate_serve_http(tmp_path):
-    (block,) = re.findall(
-        r"```yaml\n(.*?)```", (ROOT / "docs/kubernetes.md").read_text(), re.DOTALL
-    )
-    values = with_config(**yaml.safe_load(block)["config"])
+def test_the_links_certificate_can_serve_http(tmp_path):
+    values = with_config(**yaml.safe_load((ROOT / "deploy/helm/https.yaml").read_text())["config"])
 
     config = parse_config(started_config(values, tmp_path))
 
