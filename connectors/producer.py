@@ -14,7 +14,7 @@ Example:
 import asyncio
 import functools
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from types import TracebackType
@@ -24,6 +24,8 @@ import structlog
 
 from connectors.broker_clock import STATE_TOPIC as STATE_TOPIC  # noqa: PLC0414 - exported
 from connectors.broker_clock import BrokerClock
+from connectors.ciphertext.clear_text import GIVE_KEYS, refuse_clear_text
+from connectors.encrypted_key_spaces import EncryptedKeySpaces
 from connectors.encryption import Encryption
 from connectors.log import Log, NewRecord
 from connectors.producing.batch_accumulator import BatchAccumulator, Waiting, size_bytes
@@ -96,13 +98,15 @@ class StateProducer:
         region: Where we believe to produce; empty: wherever that is.
         settings: Limits.
         encryption: Encrypts the entities of some key-spaces; None: nothing is encrypted.
+            Clear text for another key-space that the region encrypts is refused.
         clock_of: Returns the clock of a partition, where others append to it often, too.
+        encrypted: For a node. Returns the encrypted key-spaces, which others read from Kafka.
 
     Attributes:
         last_change: The newest change handed over, with its id; once durable, with its stamp.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the last two are for nodes
         self,
         log: Log,
         *,
@@ -111,12 +115,16 @@ class StateProducer:
         settings: ProducerSettings | None = None,
         encryption: Encryption | None = None,
         clock_of: Callable[[int], BrokerClock] | None = None,
+        encrypted: Callable[[], Container[str]] | None = None,
     ) -> None:
         self._log = log
         self._region = region
         self._name = name
         self._settings = settings or ProducerSettings()
         self._encryption = encryption
+        self._recorded = EncryptedKeySpaces(log)
+        self._is_following = encrypted is None
+        self._encrypted = encrypted or (lambda: self._recorded.names)
         self._clock_of = clock_of or functools.partial(BrokerClock, log)
         self._observed = 0  # the stamp that the broker's clock has to pass before a write
         self._in_order = asyncio.Lock()  # calls that wait for that
@@ -128,7 +136,7 @@ class StateProducer:
         self._queued_count = 0  # also those whose futures a caller has cancelled
         self._is_closing = False
         self._flushers: list[asyncio.Future[None]] = []
-        self._answering: asyncio.Future[None] | None = None
+        self._followers: list[asyncio.Future[None]] = []
 
     async def __aenter__(self) -> Self:
         await self._learn()
@@ -137,9 +145,10 @@ class StateProducer:
             for partition in range(len(self._pending))
         ]
         if self._settings.diff_bytes:
-            self._answering = asyncio.ensure_future(
-                answer_wanted(self._log, self._name, self._known_of, self._send_again)
-            )
+            answering = answer_wanted(self._log, self._name, self._known_of, self._send_again)
+            self._followers.append(asyncio.ensure_future(answering))
+        if self._is_following:
+            self._followers.append(asyncio.ensure_future(self._recorded.follow()))
         return self
 
     async def __aexit__(
@@ -169,7 +178,7 @@ class StateProducer:
 
     async def _give_up(self) -> None:
         """End all tasks, and fail the changes that are left."""
-        tasks = [task for task in (*self._flushers, self._answering) if task is not None]
+        tasks = [*self._flushers, *self._followers]
         for task in tasks:
             task.cancel()
         text = "the producer was cancelled before Kafka had acknowledged the change"
@@ -177,7 +186,7 @@ class StateProducer:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _learn(self) -> None:
-        """Learn from Kafka where we are, and how many partitions there are.
+        """Learn from Kafka where we are, what is encrypted, and how many partitions there are.
 
         Raises:
             ConfigError: This is the Kafka of another region, or of none yet.
@@ -190,6 +199,8 @@ class StateProducer:
         self._region = self._region or owner
         if owner:
             check_owner(self._region, owner)
+        if self._is_following:
+            await self._recorded.read()
         limits, count = self._settings, await state_partition_count(self._log)
         self._pending = [
             BatchAccumulator(limits.batch_changes_max, limits.batch_bytes_max) for _ in range(count)
@@ -470,6 +481,8 @@ class StateProducer:
         }
         check_integers(change["document"], change["deltas"])
         drafted: StateChange = change
+        if self._encryption is None or not self._encryption.covers(entity_id):
+            refuse_clear_text(drafted, self._encrypted(), GIVE_KEYS)
         return drafted
 
     def _change_id(self, change: StateChange, sequence: int, writer: str) -> str:

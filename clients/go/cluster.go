@@ -82,24 +82,24 @@ func (c *ownCluster) connect(more ...kgo.Opt) (*kgo.Client, error) {
 }
 
 // start learns the cluster, and returns what readRegion does.
-func (c *ownCluster) start(ctx context.Context) (string, int, error) {
+func (c *ownCluster) start(ctx context.Context) (regionFacts, error) {
 	client, err := c.connect(regionReading()...)
 	if err != nil {
-		return "", 0, err
+		return regionFacts{}, err
 	}
 	defer client.Close()
-	region, count, err := readRegion(ctx, client)
+	region, err := readRegion(ctx, client)
 	if err != nil {
-		return "", 0, c.explain(err)
+		return regionFacts{}, c.explain(err)
 	}
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	c.own.region = region
+	c.own.region = region.name
 	// franz-go keeps for ever the versions that an address announces first, even another cluster's.
 	if allowed, _ := client.OptValue(kgo.MaxVersions).(*kversion.Versions); allowed != nil {
 		c.required = []kgo.Opt{kgo.MaxVersions(lowerVersions(allowed, c.offered))}
 	}
-	return region, count, nil
+	return region, nil
 }
 
 func lowerVersions(allowed, offered *kversion.Versions) *kversion.Versions {
@@ -169,8 +169,8 @@ func (c *ownCluster) regionAt(broker *probe, metadata *kmsg.MetadataResponse) (s
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 	defer cancel()
-	region, _, err = readRegion(ctx, client)
-	return region, err
+	facts, err := readRegion(ctx, client)
+	return facts.name, err
 }
 
 func (c *ownCluster) note(address string, cause error) {

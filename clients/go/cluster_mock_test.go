@@ -31,14 +31,23 @@ type mockCluster struct {
 var mockTopics = []string{regionTopic, stateTopic, keysTopic}
 
 func newMockCluster(id *string, topicIDs byte, region string) *mockCluster {
-	record := kmsg.Record{Key: []byte(region), Value: []byte("{}")}
+	c := &mockCluster{id: id, topicIDs: topicIDs, metadataMax: 12, batches: map[string][]kmsg.RecordBatch{}}
+	c.recordInRegion(region, "{}")
+	return c
+}
+
+// recordInRegion appends to dwcp.region, as a node does.
+func (c *mockCluster) recordInRegion(key, value string) {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	record := kmsg.Record{Key: []byte(key), Value: []byte(value)}
 	record.Length = int32(len(record.AppendTo(nil)) - 1)
 	batch := kmsg.RecordBatch{Magic: 2, ProducerID: -1, NumRecords: 1, Records: record.AppendTo(nil)}
 	encoded := batch.AppendTo(nil)
 	batch.Length = int32(len(encoded) - 12)
 	batch.CRC = int32(crc32.Checksum(encoded[21:], crc32.MakeTable(crc32.Castagnoli)))
-	batches := map[string][]kmsg.RecordBatch{regionTopic: {batch}}
-	return &mockCluster{id: id, topicIDs: topicIDs, metadataMax: 12, batches: batches}
+	batch.FirstOffset = c.end(regionTopic)
+	c.batches[regionTopic] = append(c.batches[regionTopic], batch)
 }
 
 func (c *mockCluster) written() int {

@@ -12,6 +12,8 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
 )
@@ -23,6 +25,7 @@ const (
 
 var (
 	base64URL     = base64.RawURLEncoding
+	ciphertext    = regexp.MustCompile(`^"eyJhbGciOiJkaXIi[\w-]+\.\.[\w-]{16}\.[\w-]*\.[\w-]{22}"$`) // as JSON
 	errCiphertext = errors.New("dwcp: not a JSON Web Encryption, or a damaged one")
 	deflaters     = sync.Pool{New: func() any { // each holds about a megabyte of tables
 		writer, _ := flate.NewWriter(nil, flate.DefaultCompression) // fails only for a bad level
@@ -42,6 +45,22 @@ type jweHeader struct {
 	Encryption  string `json:"enc"`
 	Compression string `json:"zip"`
 	KeyID       string `json:"kid"`
+}
+
+// hasClearText reports whether an event carries a readable value. Ids, paths and lifetimes do not count.
+func (e *event) hasClearText() bool {
+	var members map[string]json.RawMessage
+	if e.document != nil && json.Unmarshal(e.document, &members) != nil {
+		return true
+	}
+	for _, value := range members {
+		if !ciphertext.Match(value) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(e.deltas, func(d delta) bool {
+		return d.operation != fieldRemove && d.path != ttlPath && !ciphertext.Match(d.value)
+	})
 }
 
 func newKey(id string, secret []byte) (key, error) {

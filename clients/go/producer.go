@@ -3,7 +3,6 @@ package dwcp
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -16,12 +15,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-const (
-	stateTopic   = "dwcp.state"
-	regionTopic  = "dwcp.region"
-	countKey     = "dwcp:partitions"
-	startTimeout = 30 * time.Second
-)
+const stateTopic = "dwcp.state"
+
+// ErrClearText means that the region encrypts a change's key-space, and the producer does not.
+var ErrClearText = errors.New("dwcp: the key-space is encrypted, and this would write clear text")
 
 var errNoMasterKey = errors.New("dwcp: encryption needs ProducerConfig.MasterKeyFile")
 
@@ -44,6 +41,8 @@ type Producer struct {
 	kafka    *kgo.Client
 	keys     *keyring // nil without a master key
 	sequence atomic.Uint64
+
+	encrypted atomic.Pointer[[]string] // the key-spaces that the region encrypts
 }
 
 // NewProducer connects, and learns the region from Kafka. A node must have run there before.
@@ -55,15 +54,18 @@ func NewProducer(ctx context.Context, config ProducerConfig) (*Producer, error) 
 	cluster := &ownCluster{config: config}
 	cluster.starting.Store(&ctx)
 	defer cluster.starting.Store(nil)
-	region, count, err := cluster.start(ctx)
+	region, err := cluster.start(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("dwcp: reading %s at %v; has a node run there? %w", regionTopic, config.Brokers, err)
 	}
-	p := &Producer{config: config, region: region, sender: &sender{cluster: cluster, partitionCount: count}}
-	if p.kafka, err = cluster.connect(kgo.RecordPartitioner(statePartitioner(count))); err != nil {
+	p := &Producer{config: config, region: region.name, sender: &sender{cluster: cluster, partitionCount: region.partitionCount}}
+	p.encrypted.Store(&region.encrypted)
+	partitioner := kgo.RecordPartitioner(statePartitioner(region.partitionCount))
+	if p.kafka, err = cluster.connect(partitioner, kgo.ConsumeTopics(regionTopic)); err != nil {
 		return nil, err
 	}
 	learnBrokers(ctx, p.kafka)
+	go p.followRegion()
 	if config.MasterKeyFile == "" {
 		return p, nil
 	}
@@ -82,7 +84,7 @@ func NewProducer(ctx context.Context, config ProducerConfig) (*Producer, error) 
 		kafka:      keysClient,
 		connect:    connect,
 		stored:     map[string]bool{},
-		region:     region,
+		region:     region.name,
 		masterFile: config.MasterKeyFile,
 		rotate:     cmp.Or(config.RotateAfter, 24*time.Hour),
 		active:     map[string]activeKey{},
@@ -91,6 +93,22 @@ func NewProducer(ctx context.Context, config ProducerConfig) (*Producer, error) 
 	}
 	go p.keys.follow()
 	return p, nil
+}
+
+// followRegion learns of key-spaces that become encrypted, until the producer is closed.
+func (p *Producer) followRegion() {
+	var region regionFacts
+	for {
+		fetches := p.kafka.PollFetches(context.Background())
+		if fetches.IsClientClosed() {
+			return
+		}
+		// After an error the last list stays. The region withholds what slips through.
+		if isRead, err := region.take(fetches); isRead && err == nil {
+			encrypted := region.encrypted
+			p.encrypted.Store(&encrypted)
+		}
+	}
 }
 
 // learnBrokers lets a client go on if the bootstrap name moves before its first request.
@@ -136,43 +154,11 @@ func statePartitioner(count int) kgo.Partitioner {
 	})
 }
 
-// regionReading returns the options of a client for readRegion.
-func regionReading() []kgo.Opt {
-	return []kgo.Opt{kgo.ConsumeTopics(regionTopic), kgo.FetchMaxWait(100 * time.Millisecond)}
-}
-
-// readRegion returns the region and its state.partition_count, which is 0 if its release records none.
-func readRegion(ctx context.Context, client *kgo.Client) (string, int, error) {
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
-	defer cancel()
-	err := client.Ping(ctx)
-	if err != nil {
-		return "", 0, err
-	}
-	var region string
-	var partitions struct{ Count int }
-	for isRead := false; !isRead; {
-		fetches := client.PollFetches(ctx)
-		if err = fetches.Err(); err != nil {
-			return "", 0, err
-		}
-		fetches.EachPartition(func(p kgo.FetchTopicPartition) {
-			for _, record := range p.Records {
-				region = cmp.Or(region, string(record.Key))
-				if string(record.Key) == countKey && record.Value != nil {
-					err = json.Unmarshal(record.Value, &partitions)
-				}
-				isRead = record.Offset+1 >= p.HighWatermark
-			}
-		})
-	}
-	return region, partitions.Count, err
-}
-
 // Region returns the region that the Kafka cluster belongs to.
 func (p *Producer) Region() string { return p.region }
 
 // Send writes changes in order and waits until they are durable or ctx ends. If one is invalid, none is sent.
+// That includes [ErrClearText].
 // After [ErrOutcomeUnknown] some may be stored, even later, and repeating an Add would count it twice.
 func (p *Producer) Send(ctx context.Context, changes ...Change) (Token, error) {
 	events := make([]event, len(changes))
@@ -200,10 +186,16 @@ func (p *Producer) send(ctx context.Context, events []event) (Token, error) {
 	return tokenOf(p.region, records), nil
 }
 
-// seal encrypts an event's values if its key-space is encrypted.
+// seal encrypts an event's values if its key-space is encrypted, or refuses them if it cannot.
 func (p *Producer) seal(ctx context.Context, e *event) error {
 	space, _, hasSpace := strings.Cut(e.entity, "/")
-	if !hasSpace || !slices.Contains(p.config.EncryptedKeySpaces, space) || e.operation == opDelete {
+	if !hasSpace || e.operation == opDelete {
+		return nil
+	}
+	if !slices.Contains(p.config.EncryptedKeySpaces, space) {
+		if slices.Contains(*p.encrypted.Load(), space) && e.hasClearText() {
+			return fmt.Errorf("%w: set ProducerConfig.MasterKeyFile, and add %q to EncryptedKeySpaces", ErrClearText, space)
+		}
 		return nil
 	}
 	if slices.ContainsFunc(e.deltas, func(d delta) bool { return d.operation > fieldRemove }) {

@@ -2,14 +2,21 @@
 
 import json
 import re
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Final
 
 from connectors.ciphertext.encrypted_parts import parts_of, token_of
 from connectors.ciphertext.jwe import START
 from schemas.changes import StateChange
+from schemas.errors import InvalidChangeError
 from schemas.lifetimes import is_lifetime
+from schemas.partitioning import key_space_of
 
+GIVE_KEYS: Final = (
+    "give the writer the master key and that key-space. A node takes them from `encryption` in its "
+    "file, `dwcp produce` from such a file as --config, and a StateProducer from an Encryption"
+)
+PUT_AT_NODE: Final = "write it over HTTP, at a node with the master key"
 _JWE: Final = re.compile(START + r"[\w-]+\.\.[\w-]{16}\.[\w-]*\.[\w-]{22}", re.ASCII)
 
 
@@ -46,6 +53,18 @@ def is_clear_change(change: StateChange) -> bool:
         delta["value"] is not None and not is_ciphertext(delta["value"]) and not is_lifetime(delta)
         for delta in change["deltas"]
     )
+
+
+def refuse_clear_text(change: StateChange, encrypted: Container[str], remedy: str) -> None:
+    """Raise `InvalidChangeError` if a change has clear text in one of these key-spaces."""
+    if key_space_of(change["entity_id"]) in encrypted and is_clear_change(change):
+        raise clear_text_error(change["entity_id"], remedy)
+
+
+def clear_text_error(entity_id: str, remedy: str) -> InvalidChangeError:
+    """Return the refusal of an entity that its writer cannot encrypt."""
+    text = f"its key-space is encrypted, and this would write clear text: {remedy}"
+    return InvalidChangeError("entity", entity_id, text)
 
 
 def may_name(value: bytes, prefixes: Iterable[str]) -> bool:

@@ -13,8 +13,9 @@ import structlog
 from connectors.follower import Follower
 from connectors.log import Log, LogRecord
 from connectors.producing.differ import Known
-from schemas.errors import EventError, LogError
+from schemas.errors import EventError, InvalidChangeError, LogError
 from schemas.registry import decode_event
+from schemas.safe_text import safe_text
 
 log = structlog.get_logger(__name__)
 
@@ -38,8 +39,8 @@ async def answer_wanted(log_: Log, producer: str, find: Find, send: Send) -> Non
     async def answer(record: LogRecord) -> None:
         try:
             await _answer(record.value or b"", producer, find, send)
-        except LogError as error:  # it must not hold up the later questions
-            log.warning("wanted.not_answered", error=str(error))
+        except (LogError, InvalidChangeError) as error:  # it must not hold up the later questions
+            log.warning("wanted.not_answered", error=safe_text(error))
 
     await Follower(log_, WANTED_TOPIC, only_new=True, retry_s=RETRY_S, on=Exception).each(answer)
 

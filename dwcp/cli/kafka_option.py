@@ -7,7 +7,7 @@ import inspect
 import json
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import urlsplit
@@ -30,6 +30,7 @@ from streams.federation.peers import check_address
 R = TypeVar("R")
 
 BOOTSTRAP = local_address(9092)
+NODE_ENCRYPTS = "dwcp.node_encrypts"  # in click's `meta`: the key-spaces of the node that was asked
 _DATA = ("produce",)
 _BEFORE_NODES = "quota set"  # in compliance mode, the first node starts only after it
 _LOOPBACK = ("127.", "localhost", "::1", "[::1]")
@@ -40,6 +41,7 @@ class _RegionKafka(NamedTuple):
 
     region: str
     bootstrap: str
+    encrypted: Collection[str] = ()
 
     def client(self) -> dict[str, Any]:
         from connectors import cluster_identity  # noqa: PLC0415 - `dwcp --help` stays fast
@@ -89,6 +91,8 @@ def kafka_options(
         if can_ask_node and isinstance(kafka, NodeInstead):
             return command(*args, client=kafka, **options)
         client = kafka.client() if kafka else client_settings(bootstrap, config_path)
+        if isinstance(kafka, _RegionKafka):
+            click.get_current_context().meta[NODE_ENCRYPTS] = kafka.encrypted
         with _recorded(click.get_current_context()):
             return command(*args, client=client, **options)
 
@@ -146,7 +150,7 @@ def _kafka_of(url: str, credentials: dict[str, Any]) -> _RegionKafka | NodeInste
     if bootstrap.startswith(_LOOPBACK) and not str(urlsplit(url).hostname).startswith(_LOOPBACK):
         remedy = f"this node reaches Kafka at {bootstrap}, on its own host: give --bootstrap"
         return NodeInstead(url, credentials, remedy)
-    return _RegionKafka(config.get("region", ""), bootstrap)
+    return _RegionKafka(config.get("region", ""), bootstrap, config["encryption"]["key_spaces"])
 
 
 def _local(region: str | None) -> _RegionKafka | None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
-from dwcp.cli.kafka_option import kafka_options
+from dwcp.cli.kafka_option import NODE_ENCRYPTS, kafka_options
 from dwcp.cli.output import (
     FAILED,
     console,
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 Each line is {"entity", "type", "document"}; type is optional, document null deletes.
 "ttl_s" sets a lifetime, or with null ends it. Other fields of POST /state are refused.
 A line with "typed_fields", as in a dump, also ends the counters, sets and lifetime that it lacks.
+An encrypted key-space needs --config, with the file of a node that has the master key.
 Examples:
   dwcp produce --input vms.jsonl --bootstrap kafka.eu:9092
   generate | dwcp produce --region eu-west --input - --json
@@ -109,6 +110,7 @@ async def _produce(
         async with encryption or contextlib.nullcontext(), producer:
             with outcome.noting_bad_lines():
                 for item in outcome.bar(read_jsonl(path)):
+                    _refuse_for_node(item)
                     stored = await _write(item, producer, restorer, plain_values=plain_values)
                     outcome.track(stored)
             await asyncio.gather(*outcome.pending, return_exceptions=True)
@@ -121,6 +123,19 @@ async def _produce(
             markup=False,
         )
     return outcome.to_json(time.monotonic() - began)
+
+
+def _refuse_for_node(item: "EntityDocument") -> None:
+    """Refuse clear text that the asked node encrypts. One of 0.8.0 does not tell the producer."""
+    from connectors.ciphertext import clear_text  # noqa: PLC0415 - `dwcp --help` stays fast
+    from schemas.changes import dump_text  # noqa: PLC0415
+    from schemas.partitioning import key_space_of  # noqa: PLC0415
+
+    encrypted = click.get_current_context().meta.get(NODE_ENCRYPTS, ())
+    if item.document is None or key_space_of(item.entity) not in encrypted:
+        return
+    if clear_text.is_clear_document(dump_text(item.document)):
+        raise clear_text.clear_text_error(item.entity, clear_text.GIVE_KEYS)
 
 
 async def _write(
@@ -145,6 +160,8 @@ async def _write(
             ended = await producer.write_fields(item.entity, {TTL: None})
             stored = asyncio.gather(stored, ended)
     except InvalidChangeError as error:
+        if error.field == "entity":
+            raise
         raise InvalidChangeError("entity", item.entity, str(error)) from error
     return stored
 

@@ -85,7 +85,8 @@ class DumpLoader:
         config = await self._nodes.ask(self._commands.request("/config"))
         scopes = {space: Scope(scope) for space, scope in config["consensus"]["scopes"].items()}
         spaces = KeySpaces(scopes, config["consensus"]["groups"])
-        encrypted = config["encryption"]["key_spaces"]
+        status = await self._nodes.ask(self._commands.request("/status"))
+        encrypted = status["clear_text"].keys()  # also those that only other nodes' files name
         served = {group["scope"] for group in groups}
         wanted = []
         for key in keys:

@@ -5,7 +5,7 @@ import json
 import os
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Any, Final
 
 from pydantic import Field
 
@@ -22,6 +22,7 @@ from schemas.errors import ConfigError
 from transport.aio.reloaded import Reloaded
 
 KEY_BYTES: Final = 32
+_WITHHOLD: Final = "withhold"
 
 
 class EncryptionConfig(Section):
@@ -38,22 +39,19 @@ class EncryptionConfig(Section):
     rotate_hours: float = Field(
         24.0, gt=0, allow_inf_nan=False, description="age at which a subject gets a new key"
     )
-    clear_text: Literal["report", "withhold"] = Field(
-        "report",
-        description="for unencrypted changes in these key-spaces: `report` degrades health, "
-        "`withhold` also keeps them in this region",
+    clear_text: str = Field(
+        _WITHHOLD, description="only `withhold` is accepted; you can leave it out"
     )
-
-    @property
-    def withheld(self) -> tuple[str, ...]:
-        """The key-spaces whose clear text must not leave the region."""
-        return self.key_spaces if self.clear_text == "withhold" else ()
 
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""
         yield from key_space_problems("encryption.key_spaces", self.key_spaces)
-        if self.clear_text == "withhold" and not self.key_spaces:
-            yield ConfigError("encryption.clear_text", "withhold", "set encryption.key_spaces too")
+        if self.clear_text != _WITHHOLD:
+            remedy = (
+                "remove it: clear text in an encrypted key-space always stays in its region. Give "
+                "its writers the master key"
+            )
+            yield ConfigError("encryption.clear_text", self.clear_text, remedy)
         if self.key_spaces and self.keys is None:
             yield ConfigError("encryption.keys", None, "make a file with `dwcp keys new`")
 

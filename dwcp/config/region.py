@@ -502,7 +502,7 @@ class RegionConfig(Section):
     def restrictions(self) -> Restrictions:
         """What this file keeps from other regions. Other nodes' files may add to it."""
         topics, key_spaces = self.residency.topics, self.residency.key_spaces
-        return Restrictions(topics, key_spaces, self.encryption.withheld, self.state.replicated)
+        return Restrictions(topics, key_spaces, self.encryption.key_spaces, self.state.replicated)
 
     @property
     def shared_hash(self) -> str:

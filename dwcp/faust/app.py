@@ -7,8 +7,10 @@ from typing import Any, Final
 import faust
 from faust.app.base import cached_property
 
+from connectors.ciphertext.clear_text import PUT_AT_NODE, may_name, refuse_clear_text
 from connectors.cluster_identity import IDENTITY, ClusterIdentity
 from connectors.embedded.host import LOOPBACK
+from connectors.encrypted_key_spaces import VisibleKeySpaces
 from connectors.kafka.faust_transport import client_settings
 from connectors.kafka.log import KafkaLog
 from connectors.log import Append, Log, NewRecord
@@ -30,12 +32,14 @@ from schemas.addresses import is_loopback
 from schemas.errors import (
     ConfigError,
     DwcpError,
+    EventError,
     LogError,
     LogUnavailableError,
     UnknownPartitionError,
 )
 from schemas.ids import check_region
 from schemas.partitioning import partition_of
+from schemas.state_records import changes_of
 from streams.service_logs.io.catalog import topic_of
 from streams.service_logs.reader import BUFFER_BYTES_MAX, Accepted, StoredSnapshot
 from streams.topics import MERGED
@@ -171,7 +175,8 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
         letter.
 
         Raises:
-            InvalidChangeError: The change is malformed. The message names the field and the remedy.
+            InvalidChangeError: The change is malformed, or has clear text for an encrypted
+                key-space. The message names the field and the remedy.
             LogError: Kafka has failed. The change may or may not be stored.
         """
         append = await self._place(change)
@@ -229,6 +234,14 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
             if self._kafka_log is not None:
                 await self._kafka_log.close()
 
+    async def check_state_record(self, value: bytes) -> None:
+        """Raise `InvalidChangeError` for a record with clear text in an encrypted key-space."""
+        encrypted = await self._encrypted.recent()
+        if encrypted and may_name(value, encrypted):
+            with contextlib.suppress(EventError):  # it is withheld, and becomes a dead letter
+                for change in changes_of(value, "")[1]:
+                    refuse_clear_text(change, encrypted, PUT_AT_NODE)
+
     def on_webserver_init(self, web: Any) -> None:
         """See `faust.App`."""
         if self.conf.web_tables_enabled and AnyKeyPage.view_path not in web.views:  # called twice
@@ -261,6 +274,10 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
         identity = self.transport.identity if is_shared else ClusterIdentity()
         return client_settings(self.conf) | {IDENTITY: identity}
 
+    @cached_property  # type: ignore[untyped-decorator] # faust is untyped
+    def _encrypted(self) -> VisibleKeySpaces:
+        return VisibleKeySpaces(self._kafka())
+
     async def _meet_broker(self) -> None:
         with contextlib.suppress(LogError):  # the first write reports it
             await self._kafka().cluster_id()
@@ -284,6 +301,7 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
 
     async def _place(self, change: Change) -> Append:
         value, entity_id = record_value(change), entity_id_of(change.entity)
+        await self.check_state_record(value)
         if not self._state_partition_count:
             self._state_partition_count = await visible_partition_count(self._kafka(), STATE_TOPIC)
         partition = partition_of(entity_id, self._state_partition_count)

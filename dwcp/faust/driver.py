@@ -13,6 +13,7 @@ from connectors.kafka import faust_transport
 from connectors.kafka.producer.producers import STOP_S, stop_producer
 from dwcp.faust.consumer import Consumer
 from schemas.errors import LogError
+from streams.topics import STATE
 
 LISTED_S: Final = 60.0
 STORED_S: Final = 10.0  # then the commit is left to the next one
@@ -36,8 +37,10 @@ class _Producer(faust_transport.Producer):
         self._unsent_records: set[asyncio.Future[Any]] = set()  # that must not be dropped
         self._refusal: LogError | None = None
 
-    async def send(self, topic: str, *args: Any, **options: Any) -> Any:
-        sent = await super().send(topic, *args, **options)
+    async def send(self, topic: str, key: Any, value: Any, *args: Any, **options: Any) -> Any:
+        if topic == STATE and value:
+            await self.app.check_state_record(value)
+        sent = await super().send(topic, key, value, *args, **options)
         if topic not in self.app.tables.changelog_topics:
             self._track(sent)
         return sent

@@ -1,6 +1,7 @@
 """Builds what a node has before its modules: the settings, the restrictions and the membership."""
 
 import socket
+from collections.abc import Collection
 from dataclasses import asdict
 
 from connectors.kafka.log import KafkaLog
@@ -28,10 +29,23 @@ def build_foundation(config: RegionConfig, client: Json, log_: KafkaLog, fail: F
     peers = Peers(config.region, config.peer_addresses, has_links=config.link.enabled)
     store = DirectoryStore(config.region, settings, has_links=has_links)
     row_rules = RowRules(settings, peers, store.directory)
-    with_tables = row_rules.added_to if has_links else _without_rows
-    restrictions = RegionRestrictions(_announcement(config), settings, row_rules.marks, with_tables)
+
+    def derive(announced: Restrictions, notices: CopyNotices) -> Restrictions:
+        if not has_links:  # it holds no state, and has no link to send any on
+            return announced
+        # A region without the master key names no key-space, but its writes reach the others.
+        elsewhere = membership.encrypted_elsewhere() if announced.is_replicated else ()
+        return row_rules.added_to(announced.strictest(Restrictions(clear_text=elsewhere)), notices)
+
+    def encrypted() -> Collection[str]:
+        return restrictions.announced.clear_text
+
+    restrictions = RegionRestrictions(_announcement(config), settings, row_rules.marks, derive)
     trust = ForwardingTrust(config.fallback.relays, config.gossip.enabled)
-    membership = Membership(peers, store, restrictions.residency, restrictions.lease, trust)
+    membership = Membership(
+        peers, store, restrictions.residency, restrictions.lease, trust, encrypted
+    )
+    membership.listeners.append(restrictions.bind)
     levels = Levels(log_, membership)
     return Node(config, client, log_, settings, restrictions, row_rules, membership, levels, fail)
 
@@ -44,8 +58,3 @@ def _announcement(config: RegionConfig) -> Announcement:
         url=config.web_url,
         **asdict(config.restrictions),
     )
-
-
-def _without_rows(announced: Restrictions, _notices: CopyNotices) -> Restrictions:
-    """A node that only mirrors holds no rows, and has no link to send them on."""
-    return announced

@@ -8,6 +8,7 @@ from typing import Final
 
 import structlog
 
+from connectors.encrypted_key_spaces import EncryptedKeySpaces
 from connectors.kafka.admin.access import Access
 from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord, PartitionOffsets, TopicSpec
@@ -140,6 +141,7 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection
     await log_.require_access(access)  # of new ones, too
     await claim_region(log_, config.region)
     await record_partition_count(log_, config.state.partition_count)
+    await _record_encrypted(log_, config.encryption.key_spaces)
     # The cluster may have chosen another count for the new topics.
     actual_copies = await log_.usual_replication_factor(_model({*existing, *names}))
     if config.compliance:
@@ -150,6 +152,13 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection
 async def _create(log_: KafkaLog, specs: Sequence[TopicSpec]) -> None:
     for warning in await log_.create_topics(specs):
         log.warning("topic.weaker", text=warning)
+
+
+async def _record_encrypted(log_: KafkaLog, key_spaces: Sequence[str]) -> None:
+    """Tell producers before the node is ready. `tell_producers` takes names out again."""
+    if key_spaces:
+        recorded = EncryptedKeySpaces(log_)
+        await recorded.record({*await recorded.read(), *key_spaces})
 
 
 async def _switch_empty(log_: KafkaLog, partition_count: int, *, is_new: bool) -> None:

@@ -26,6 +26,8 @@ class RegionEntry(BaseModel):
         left: Regions that it took out with `federation leave`; likewise `evicted`.
         is_replicated: Its `state.replicated`.
         key_spaces: Its residency rules; likewise `topics` and `clear_text`.
+        encrypted: Those of `clear_text` that its own files name. Other regions treat them as
+            encrypted too. A node of 0.8.0 drops it.
         merge_rules: Those that its group asks for; 0 until that has formed. Only 0.8.0 reads it.
         notes_reviews: Its log says how far it is reviewed. An old stored entry may deny that.
         gaps_until_ms: By key-space, the append time up to which records that it forwards may have
@@ -43,6 +45,7 @@ class RegionEntry(BaseModel):
     key_spaces: Mapping[str, tuple[str, ...]] = {}
     topics: Mapping[str, tuple[str, ...]] = {}
     clear_text: tuple[str, ...] = ()
+    encrypted: tuple[str, ...] = ()
     merge_rules: int = 0
     notes_reviews: bool = False
     gaps_until_ms: Mapping[str, int] = {}

@@ -222,7 +222,7 @@ _USUAL_REMEDIES: Final = {
     ),
     ProblemKind.MERGED_TOPIC: "check the topic dwcp.merged, and `state.merged_topic` at each node",
     ProblemKind.TABLE_TROUBLE: "see `dwcp table list`",
-    ProblemKind.CLEAR_TEXT: "give that writer the encryption keys, and write the entities again",
+    ProblemKind.CLEAR_TEXT: "give that writer the master key, and put the entities again",
     ProblemKind.REGISTRY_UNAVAILABLE: "check the Schema Registry, and `state.schema_registry`",
     ProblemKind.TOPIC_NOT_MIRRORED: "see `dwcp mirror status`",
     ProblemKind.TOPIC_TOO_OLD: (

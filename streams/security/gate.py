@@ -133,7 +133,7 @@ class Setting(enum.StrEnum):
 
     TOPICS = "residency.topics"
     KEY_SPACES = "residency.key_spaces"
-    CLEAR_TEXT = "encryption.clear_text"
+    CLEAR_TEXT = "encryption.key_spaces"
     REPLICATED = "state.replicated"
 
 
@@ -164,7 +164,7 @@ def refusal(restrictions: Restrictions, content: Content, target: str | Target) 
         case Mention(key_space=str(key_space)):
             return _entities_refusal(restrictions, Entities(key_space), target)
         case _:
-            return _any_entity_refusal(restrictions, target)
+            return _any_entity_refusal(restrictions, content, target)
 
 
 @lru_cache(maxsize=_TOPICS_REMEMBERED)
@@ -230,8 +230,11 @@ def _entities_refusal(
     return None
 
 
-def _any_entity_refusal(restrictions: Restrictions, target: str | Target) -> Refusal | None:
-    if restrictions.clear_text:
+def _any_entity_refusal(
+    restrictions: Restrictions, content: Content, target: str | Target
+) -> Refusal | None:
+    # A mention holds no value, and encryption hides no id.
+    if restrictions.clear_text and not isinstance(content, Mention):
         return _clear_text_refusal(min(restrictions.clear_text))
     return _any_key_space_refusal(restrictions, target)
 

@@ -13,4 +13,4 @@ def membership_of(region, residency=None, peers=None, view=None):
     residency = residency or Residency()
     store = DirectoryStore(region, view or SettingsView(None))
     lease = Lease.within_process()  # so a changed rule ends no session
-    return Membership(peers or Peers(region, {}), store, residency, lease, ForwardingTrust())
+    return Membership(peers or Peers(region, {}), store, residency, lease, ForwardingTrust(), tuple)

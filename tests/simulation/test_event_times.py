@@ -224,7 +224,7 @@ def test_a_replayed_dead_letter_keeps_its_event_time(ahead_ms, is_kept):
     letter = {"origin_region": "east", "value": value, "value_bytes": len(value)}
     letter |= {"record_time_ms": now_ms, "partition": 0, "offset": 0}
 
-    ((_, record),) = replayed(letter, "east", 1, now_ms + 5_000)
+    ((_, record),) = replayed(letter, "east", 1, now_ms + 5_000, ())
 
     (copied,) = decode_event(record.value)[1]["changes"]
     expected = change["hybrid_timestamp"] if is_kept else pack_stamp(now_ms)

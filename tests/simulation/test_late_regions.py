@@ -296,7 +296,6 @@ async def test_encrypted_entities_arrive_readable_and_clear_text_does_not(wire, 
     world = await enter(Aged(["an"], {}))
     for region in world:
         region.configure(**encrypted(tmp_path, "patients"))
-        region.configure(encryption={"clear_text": "withhold"})
     await world["a"].start()
     async with world["a"].client() as dwcp:
         await dwcp.put("patients/1", {"name": "secret"}, ttl_s=600, idempotency_key="secret")

@@ -84,8 +84,8 @@ def test_unknown_rules_of_a_third_region_keep_it_back():
         ({"state": {"replicated": False}}, "state.replicated"),
         ({"residency": {"key_spaces": {"patients": []}}}, "residency.key_spaces"),
         (
-            {"encryption": {"key_spaces": ["patients"], "clear_text": "withhold"}},
-            "encryption.clear_text",
+            {"encryption": {"key_spaces": ["patients"]}},
+            "encryption.key_spaces",
         ),
     ],
 )

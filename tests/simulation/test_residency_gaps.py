@@ -294,7 +294,6 @@ async def test_a_refill_restores_no_member_that_was_discarded_unheard():
 async def test_clear_text_arrives_once_it_is_no_longer_withheld(tmp_path):
     world = await enter(Aged(["ab"], {name: {"patients": ["a", "b"]} for name in "ab"}))
     world["a"].configure(**encrypted(tmp_path, "patients"))
-    world["a"].configure(encryption={"clear_text": "withhold"})
     await world.start()
     await world.sleep(3)
     await put(world, "a")
@@ -302,7 +301,7 @@ async def test_clear_text_arrives_once_it_is_no_longer_withheld(tmp_path):
     assert not incomplete(world["b"])
 
     await world["a"].stop()
-    del world["a"].settings["encryption"]["clear_text"]
+    world["a"].configure(encryption={"key_spaces": []})
     await world["a"].start()
     await ends_with(world, "b", {"by": "a"})
 
@@ -384,13 +383,12 @@ async def test_a_region_names_what_it_may_no_longer_hold_until_it_drops_that():
 @simulated
 async def test_clear_text_that_came_before_it_was_withheld_is_named(tmp_path):
     world = await enter(Aged(["ab"], {}))
-    world["a"].configure(**encrypted(tmp_path, "patients"))
     await world.start()
     await world.sleep(3)
+    await put(world, "a")
+    await restart(world["a"], **encrypted(tmp_path, "patients"))
     async with world["a"].client() as dwcp:
         await dwcp.put("patients/encrypted", {"name": "Bob"})
-    await put(world, "a")
-    await restart(world["a"], encryption={"clear_text": "withhold"})
     await world.sleep(4)
     assert "clear text that a wrote to patients" in held(world["b"])
     assert "(entities: 1)" in held(world["b"])

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 import fastavro
 import pytest
 
+from connectors.ciphertext.jwe import Key
 from connectors.log import NewRecord
 from connectors.timing import wall_ms
 from streams.topics import TABLES
@@ -163,15 +164,27 @@ async def test_json_with_a_json_schema_is_published_with_an_id_of_each_registry(
                 assert (stored["schema"], stored["schemaType"]) == (schemas[part], "JSON")
 
 
-async def test_a_row_that_another_region_encrypts_is_left_out(tmp_path):
+async def test_a_key_space_that_another_region_encrypts_gets_no_table(tmp_path):
     async with sites("east", "west") as (east, west):
         east.region.configure(**encrypted(tmp_path, TOPIC))
+        await east.region.world.start()
+        await asyncio.sleep(3)
+        west.create()
+
+        status, answer = await west.region.node.post("/tables", {"topic": TOPIC})
+
+        assert (status, "is encrypted" in str(answer)) == (409, True)
+
+
+async def test_an_encrypted_row_is_left_out():
+    async with sites("east", "west") as (east, west):
         await east.region.world.start()
         west.create()
         await west.add()
         west.produce("a", {"n": 1})
         await west.shows({"a": {"n": 1}})
-        await east.region.node.post("/state", {"entity": f"{TOPIC}/a", "document": {"n": 2}})
+        sealed = {"jwe": Key("k", bytes(32)).encrypt(b'{"n": 2}')}
+        await east.region.node.post("/state", {"entity": f"{TOPIC}/a", "document": sealed})
         await asyncio.sleep(3)
         assert west.rows() == {"a": {"n": 1}}
         assert "is encrypted" in west.troubles()[0]

@@ -139,6 +139,13 @@ def test_exactly_once_can_be_asked_for_but_not_turned_off():
     assert messages("group: {exactly_once: true}") == []
 
 
+def test_clear_text_can_be_withheld_but_not_only_reported():
+    (message,) = messages("encryption: {clear_text: report}")
+
+    assert "remove it: clear text in an encrypted key-space always stays" in message
+    assert messages("encryption: {clear_text: withhold}") == []
+
+
 @pytest.mark.parametrize("state", [{}, {"merge_rules": 2}])
 def test_merge_rules_2_need_no_setting(state):
     assert dwcp("config", "check", saved(f"state: {json.dumps(state)}"))["warnings"] == []

@@ -1,5 +1,6 @@
 """The models, the codec and the declarations of users' Faust apps."""
 
+import asyncio
 import contextlib
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, patch
@@ -9,8 +10,10 @@ from faust.exceptions import Skip, ValueDecodeError
 from faust.serializers import codecs
 from faust.types import TP
 
+from connectors.encrypted_key_spaces import EncryptedKeySpaces
 from connectors.kafka.consumer.progress import Progress
 from connectors.memory import MemoryCluster, MemoryLog
+from connectors.regions import claim_region
 from dwcp.faust import App, Change, MergedEntity
 from dwcp.faust.tables import drop_copies
 from schemas.errors import ConfigError, InvalidChangeError
@@ -330,3 +333,32 @@ async def test_the_monitor_shows_no_lag_of_another_workers_partition(app, consum
 
     gauge.assert_called_once_with(ORDERS, 3)
     assert app.monitor.tp_end_offsets == app.monitor.tp_committed_offsets == {}
+
+
+async def test_clear_text_for_an_encrypted_key_space_is_refused(app):
+    log, change = app._kafka_log, Change("patients/1", document={"name": "Ann"})
+    await claim_region(log, "west")
+    await EncryptedKeySpaces(log).record(["patients"])
+
+    with pytest.raises(InvalidChangeError, match="would write clear text"):
+        await app.write(change)
+    with pytest.raises(InvalidChangeError, match="would write clear text"):
+        await app.producer.send(topics.STATE, b"patients/1", change.dumps(), None, None, None)
+    assert not any((await log.end_offsets(topics.STATE)).values())
+    await app.write(Change("patients/1", delete=True))
+
+    await EncryptedKeySpaces(log).record(["staff"])
+    with patch("connectors.encrypted_key_spaces.RECENT_S", 0.5):
+        await asyncio.sleep(0.6)
+        await app.write(change)
+
+
+async def test_an_app_that_may_not_read_what_is_encrypted_still_writes(app):
+    log = app._kafka_log
+    await claim_region(log, "west")
+    await EncryptedKeySpaces(log).record(["patients"])
+    log.list_topics = AsyncMock(return_value=[topics.STATE])
+
+    await app.write(Change("patients/1", document={"name": "Ann"}))
+
+    assert sum((await log.end_offsets(topics.STATE)).values()) == 1

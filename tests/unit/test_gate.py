@@ -38,7 +38,7 @@ REFUSING = {
     Entities("vm"): {Setting.REPLICATED},
     Mention("patients"): {Setting.KEY_SPACES, Setting.CLEAR_TEXT},
     Mention("vm"): set(),
-    Mention(): {Setting.KEY_SPACES, Setting.CLEAR_TEXT},
+    Mention(): {Setting.KEY_SPACES},
     State.ANY: OF_STATE,
     State.FILTERED: {Setting.REPLICATED},
 }

@@ -3,6 +3,7 @@
 import shlex
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Final
 
 from schemas.wording import shown_names
@@ -34,7 +35,9 @@ def binding_problems(
     for one in announcements:
         binders[one.restrictions, one.is_running(members)].append(one.node)
     for (binding, is_running), nodes in binders.items():
-        added = [(node, added_rules(file, binding)) for node, file in files]
+        # A node may lack the master key on purpose, and then cannot name the key-spaces.
+        compared = replace(binding, clear_text=()) if is_running else binding
+        added = [(node, added_rules(file, compared)) for node, file in files]
         if bound := [node for node, rules in added if rules]:
             stricter = _some(rule for _, rules in added for rule in rules)
             cause = f"the stricter restrictions of {_some(nodes)} ({stricter}) bind {_some(bound)}"

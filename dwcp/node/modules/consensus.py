@@ -39,7 +39,7 @@ class ConsensusModule(Module):
         self._groups: dict[Scope, list[GroupAgent]] = {}
         self._nodes: Callable[[], Mapping[str, Sequence[Owner]]] = dict
         spaces = KeySpaces(config.consensus.scopes, config.consensus.groups)
-        self.keys = RegionKeys(spaces, self._groups, config.encryption.key_spaces)
+        self.keys = RegionKeys(spaces, self._groups, lambda: node.membership.residency.clear_text)
 
     async def start(self, stack: AsyncExitStack) -> None:
         """Take part in all groups.

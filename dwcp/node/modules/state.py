@@ -18,6 +18,7 @@ from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.registry_login import registry_of
 from streams import topics
 from streams.clear_text.io.monitor import ClearTextMonitor
+from streams.clear_text.io.telling import tell_producers
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.ownership.assignment import MERGE_RULES_2, MERGED_TOPIC, STATE, Member, Owner
 from streams.ownership.io.rejoin import request_rejoin
@@ -74,7 +75,7 @@ class StateModule(Module):
         )
         self.view = manager.view
         self._handover = Handover(manager)
-        self._clear_text = ClearTextMonitor(self.view, config.encryption.key_spaces)
+        self._clear_text = ClearTextMonitor(self.view, node.membership.residency)
         is_framed = config.state.merged_framing == "confluent"
         framing = ids.own if ids and is_framed else None
         self._merged = MergedTopic(manager, node.fail, framing, node.client)
@@ -99,6 +100,7 @@ class StateModule(Module):
             settings=ProducerSettings(linger_ms=0, diff_bytes=config.web.diff_mib << 20),
             encryption=self.encryption,
             clock_of=self.view.staleness.clock,
+            encrypted=lambda: node.membership.residency.clear_text,
         )
         self.producer = await stack.enter_async_context(producer)
         stack.push_async_callback(self.partitions.close)
@@ -131,6 +133,8 @@ class StateModule(Module):
             app.task(supervised(ids.run))
         app.task(supervised(self.transactions.run))
         app.task(supervised(self._clear_text.run))
+        residency, lease = node.membership.residency, node.membership.lease
+        app.task(supervised(partial(tell_producers, node.log, residency, lease)))
         app.task(supervised(Heap().run))
 
         self._routes = routes = StateRoutes(

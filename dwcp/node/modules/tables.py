@@ -84,7 +84,7 @@ class TablesModule(Module):
 
     def _key_space_refusal(self, key_space: str) -> str:
         config, residency = self._node.config, self._node.restrictions.residency
-        if key_space in config.encryption.key_spaces or key_space in residency.clear_text:
+        if key_space in residency.clear_text:
             return (
                 f"the key-space {key_space} is encrypted, but a table's rows are clear text: take "
                 "it out of encryption.key_spaces, or use a topic with another name"

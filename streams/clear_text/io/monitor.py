@@ -3,7 +3,7 @@
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final, TypedDict
 
 from connectors.ciphertext.clear_text import is_clear_change, may_name
@@ -14,6 +14,7 @@ from schemas.partitioning import key_space_of
 from schemas.state_records import changes_of
 from streams.clear_text.entities import holds_clear_text
 from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.security.residency import Residency
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.view import StateView
@@ -34,21 +35,35 @@ class ClearTextCounts(TypedDict):
 class ClearTextMonitor:
     """Watches the partitions that a node holds."""
 
-    def __init__(self, view: StateView, key_spaces: Collection[str]) -> None:
+    def __init__(self, view: StateView, residency: Residency) -> None:
+        self._view = view
         self._store = view.store
-        self._changes = dict.fromkeys(key_spaces, 0)
-        self._prefixes = tuple(f"{space}/" for space in key_spaces)
+        self._residency = residency
+        self._changes: dict[str, int] = {}
+        self._prefixes: tuple[str, ...] = ()
         self._last: dict[str, tuple[float, str]] = {}  # time and writer, by key-space
         self._entities: dict[int, set[str]] = {}  # ids, by partition
         self._swept: dict[int, tuple[PartitionState, float]] = {}
-        if key_spaces:
-            view.watchers.add(self._on_entities)
-            view.record_watchers.add(self._on_record)
+        self._is_needed = asyncio.Event()
+        self._follow_key_spaces()
+        residency.listeners.append(self._follow_key_spaces)
 
     async def run(self) -> None:
         """Look through each partition when it is loaded, and again from time to time."""
-        if self._prefixes:
-            await Retries("clear_text.not_checked", on=Exception).repeat(self._look, LOOK_S)
+        await self._is_needed.wait()
+        await Retries("clear_text.not_checked", on=Exception).repeat(self._look, LOOK_S)
+
+    def _follow_key_spaces(self) -> None:
+        key_spaces = self._residency.clear_text
+        if self._changes.keys() == set(key_spaces):
+            return
+        self._changes = {space: self._changes.get(space, 0) for space in key_spaces}
+        self._prefixes = tuple(f"{space}/" for space in key_spaces)
+        self._swept.clear()
+        self._entities.clear()
+        self._view.watchers.add(self._on_entities)
+        self._view.record_watchers.add(self._on_record)
+        self._is_needed.set()
 
     async def _look(self) -> None:
         for partition in self._swept.keys() - self._store.partitions.keys():
@@ -70,7 +85,8 @@ class ClearTextMonitor:
                 writer = f", last written by {counts['writer']}" if counts["writer"] else ""
                 cause = (
                     f"clear text in the encrypted key-space {space} "
-                    f"(entities: {counts['entities']:,}, changes: {counts['changes']:,}{writer})"
+                    f"(entities: {counts['entities']:,}, changes: {counts['changes']:,}{writer}); "
+                    "it stays in the region where it was written"
                 )
                 yield Problem("state", ProblemKind.CLEAR_TEXT, Severity.DEGRADED, cause)
 

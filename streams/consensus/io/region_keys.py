@@ -31,7 +31,7 @@ class RegionKeys:
     Args:
         spaces: Says where a key is.
         groups: The groups of each scope that has some.
-        encrypted: Key-spaces whose values must not stand in a group's log, which is not encrypted.
+        encrypted: Returns the key-spaces whose values must stay out of a group's unencrypted log.
 
     Attributes:
         leaders: Reaches the other nodes; to be set before the first call.
@@ -41,12 +41,12 @@ class RegionKeys:
         self,
         spaces: KeySpaces,
         groups: Mapping[Scope, Sequence[GroupAgent]],
-        encrypted: Collection[str],
+        encrypted: Callable[[], Collection[str]],
     ) -> None:
         self.spaces = spaces
         self.leaders: RemoteLeaders
         self._groups = groups
-        self._encrypted = frozenset(encrypted)
+        self._encrypted = encrypted
         self._waiting = 0
         self._key_waits = KeyWaits()
         self._locks = LockTurns()
@@ -65,7 +65,7 @@ class RegionKeys:
     ) -> Answer:
         """As `ask`, for a client's write."""
         space = command.key.partition("/")[0]
-        if command.value is not None and space in self._encrypted:
+        if command.value is not None and space in self._encrypted():
             remedy = f"only global keys are encrypted: set consensus.scopes.{space} to global"
             raise InvalidChangeError("key", command.key, remedy)
         if lock and not command.takes_lock:

@@ -50,6 +50,7 @@ class Membership:
         residency: Our own region's rules.
         lease: Keeps `residency` recent enough to send by.
         trust: Who may speak for others.
+        encrypted: Returns the key-spaces that the files of our region's nodes encrypt.
 
     Attributes:
         standings: Of all other regions that count; changed in place.
@@ -66,6 +67,7 @@ class Membership:
         residency: Residency,
         lease: Lease,
         trust: ForwardingTrust,
+        encrypted: Callable[[], Collection[str]],
     ) -> None:
         self.region = peers.region
         self.peers = peers
@@ -79,6 +81,7 @@ class Membership:
         self.callers: list[str] = []
         self.tunnels = Tunnels(self.region, self.trusts, self.path_to)
         self.listeners: list[Callable[[], None]] = []
+        self._encrypted = encrypted
         self._evidence = Evidence()
         self._log_paths: Mapping[tuple[str, int], tuple[str, ...]] = {}
         self._link_levels: dict[str, int] = {}  # of each peer's latest session
@@ -174,6 +177,13 @@ class Membership:
         for entry in self.directory.entries.values():
             names.update(entry.key_spaces, entry.clear_text)
         return frozenset(names)
+
+    def encrypted_elsewhere(self) -> frozenset[str]:
+        """Return the key-spaces that the files of regions which share our state encrypt."""
+        gone = {self.region, *self.with_standing(Standing.LEFT, Standing.EVICTED)}
+        entries = self.directory.entries
+        sharing = (entries[name] for name in entries.keys() - gone if entries[name].is_replicated)
+        return frozenset(key_space for entry in sharing for key_space in entry.encrypted)
 
     def held_refusal(self, content: Content, target: str, writers: Collection[str] = ()) -> str:
         """Return why content that any region may have written must not go to one; empty if it may.
@@ -289,6 +299,7 @@ class Membership:
                 "evicted": sorted(peers.evicted),
                 "is_replicated": self.is_replicated,
                 "clear_text": sorted(self.residency.clear_text),
+                "encrypted": sorted(self._encrypted()),
                 "merge_rules": stored.merge_rules if rules is None else rules,
                 "notes_reviews": True,
                 "erases": True,

@@ -45,11 +45,11 @@ class RegionRestrictions:
         own: What this node announces.
         view: The region's settings.
         tables: The inputs whose restrictions bind rows.
-        with_tables: Adds the rules of those rows to some restrictions.
+        derive: Adds the rules of those rows, and the key-spaces that other regions encrypt.
 
     Attributes:
         announced: The strictest of all.
-        residency: That, and what follows for the rows of tables; for every way out of the region.
+        residency: That, and what is derived from it; for every way out of the region.
         lease: Says whether `residency` is recent enough to send by.
         members: Of the node's consumer group; none until it has joined.
     """
@@ -59,13 +59,13 @@ class RegionRestrictions:
         own: Announcement,
         view: SettingsView,
         tables: TableMarks,
-        with_tables: Callable[[Restrictions, CopyNotices], Restrictions],
+        derive: Callable[[Restrictions, CopyNotices], Restrictions],
     ) -> None:
         self.own = own
         self.announced = own.restrictions
         self.residency = Residency.of(own.restrictions)
         self.tables = tables
-        self._with_tables = with_tables
+        self._derive = derive
         self.lease = Lease(self.residency, self._read)
         self.members: Collection[Member] = ()
         self._view = view
@@ -122,7 +122,7 @@ class RegionRestrictions:
     def mark_tables(self, topics: Collection[str]) -> None:
         """Bind the rows that some tables have already. `run` stores the marks that are missing."""
         self.tables.add(topics)
-        self._bind()
+        self.bind()
 
     async def before_rows(self, topic: str) -> None:
         """Return when every node obeys the rules of an input's records that were read by now.
@@ -236,18 +236,17 @@ class RegionRestrictions:
             self._is_outdated = False
             self._changed.set()
             self.announced = strictest_of(self.announcements)
-            self._bind()
-        elif self.tables.topics:  # a mark, an inherited rule or the directory may have changed
-            self._bind()
+        self.bind()  # also if only a mark, an inherited rule or the directory has changed
 
     def _follow_copy_notices(self, notices: CopyNotices) -> None:
         if notices != self.residency.copy_notices:
             self.residency.copy_notices = notices
-            self._bind()
+            self.bind()
 
-    def _bind(self) -> None:
+    def bind(self) -> None:
+        """Derive `residency` again, because something that it follows from may have changed."""
         before = self.residency.restrictions
-        after = self._with_tables(self.announced, self.residency.copy_notices)
+        after = self._derive(self.announced, self.residency.copy_notices)
         for topic in self.tables.topics:
             regions = after.key_spaces.get(TABLES + topic)  # the stricter of its two
             if regions not in (None, before.key_spaces.get(TABLES + topic)):

@@ -44,13 +44,14 @@ class WritePolicy:
     Args:
         region: The restoring region.
         residencies: The rules of all regions, its own too.
-        encrypted: The key-spaces that it encrypts.
+        encrypted: The key-spaces that the restoring command can encrypt.
     """
 
     def __init__(
         self, region: str, residencies: Mapping[str, Residency], encrypted: Container[str]
     ) -> None:
         self._encrypted = encrypted
+        self._to_encrypt = residencies[region].clear_text
         self._leaks: dict[str, str] = {}
         for origin, rules in residencies.items():
             if origin == region:
@@ -71,6 +72,11 @@ class WritePolicy:
             return (
                 "the dump has ciphertext, whose keys stay in the old federation: first restore a "
                 "region whose dump comes from a node with the master key"
+            )
+        if document is not None and space in self._to_encrypt and space not in self._encrypted:
+            return (
+                f"{space} is encrypted, and this would write clear text: give --config the file of "
+                "a node with the master key"
             )
         if fields and space in self._encrypted:
             return (

@@ -6,8 +6,10 @@ A header on each record names where its change stood before, so the log itself s
 import contextlib
 import json
 from collections import defaultdict
+from collections.abc import Container
 from typing import Final
 
+from connectors.encrypted_key_spaces import EncryptedKeySpaces
 from connectors.errors import UndecidedTransactionError
 from connectors.log import Log, NewRecord
 from connectors.records import records_until
@@ -31,11 +33,15 @@ class Resender:
         log_: The region's Kafka.
         region: Its name.
         partition_count: Its `state.partition_count`.
+        encrypted: Its encrypted key-spaces.
     """
 
-    def __init__(self, log_: Log, region: str, partition_count: int) -> None:
+    def __init__(
+        self, log_: Log, region: str, partition_count: int, encrypted: Container[str]
+    ) -> None:
         self.region = region
         self.partition_count = partition_count
+        self._encrypted = encrypted
         self._log = log_
         self._read_from: dict[int, tuple[int, int]] = {}  # time and offset, by partition
         self._whole = WholeChanges()
@@ -46,7 +52,8 @@ class Resender:
     @classmethod
     async def of(cls, log_: Log) -> "Resender":
         """Return one for the region that a Kafka belongs to."""
-        return cls(log_, await region_of(log_), await state_partition_count(log_))
+        region, count = await region_of(log_), await state_partition_count(log_)
+        return cls(log_, region, count, await EncryptedKeySpaces(log_).read())
 
     async def add(self, name: str, letter: Record, now_ms: int) -> int:
         """Collect the changes of a dead letter, and return how many were not written before.
@@ -56,7 +63,8 @@ class Resender:
             LogError: Kafka did not do its part.
         """
         count, time_ms = 0, letter["record_time_ms"]
-        records = replayed(self._unchained(letter), self.region, self.partition_count, now_ms)
+        whole = self._unchained(letter)
+        records = replayed(whole, self.region, self.partition_count, now_ms, self._encrypted)
         for index, (partition, record) in enumerate(records):
             await self._read_done(partition, time_ms - CLOCKS_MS)
             source = _aborted_source(letter) or resent_source(time_ms, name, index)

@@ -277,7 +277,7 @@ async def salvage(
     if (last := max(partitions, default=0)) >= count:
         raise ConfigError("--partition", last, f"{topics.STATE} has {count} partitions")
     residency = (await _entry(restored, origin)).residency
-    work = Salvage(restored, target, origin, residency, Resender(target, region, count))
+    work = Salvage(restored, target, origin, residency, await Resender.of(target))
     numbers = sorted(partitions or range(count))
     compared = [await work.compare(number) for number in numbers]  # refuse before writing any
     return compared if is_dry_run else [await work.save(number) for number in numbers]

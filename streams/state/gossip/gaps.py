@@ -67,13 +67,15 @@ def gap_problems(book: Rulebook, partition_count: int) -> Iterator[Problem]:
 def holding_problems(region: str, counts: Mapping[Holding, int]) -> Iterator[Problem]:
     """Warn of the entities that a node holds against their origins' present rules."""
     for (key_space, origin, setting), count in sorted(counts.items()):
-        values = "clear text" if setting is Setting.CLEAR_TEXT else "values"
+        values, other_way = "values", f"allow {region} in {origin}"
+        if setting is Setting.CLEAR_TEXT:
+            values, other_way = "clear text", "put them again at a node with the master key"
         yield Problem(
             "state",
             ProblemKind.RESTRICTED_DATA_HELD,
             Severity.WARNING,
             f"this node holds {values} that {origin} wrote to {key_space}, which {setting} of "
             f"{origin} keeps from {region} (entities: {count:,})",
-            f"add {key_space} to `state.drop_excluded` in {region} and restart its nodes, or allow "
-            f"{region} in {origin}; do not delete the entities here, because deletes replicate",
+            f"add {key_space} to `state.drop_excluded` in {region} and restart its nodes, or "
+            f"{other_way}; do not delete the entities here, because deletes replicate",
         )

@@ -90,7 +90,7 @@ class EntitySync:
     def _withheld_from(self, regions: list[str], entity: Entity, origin: str) -> dict[str, str]:
         """Return the regions whose offsets pass a write that they never get, each with a remedy."""
         if self._keeps_clear_text(entity):
-            remedy = "encryption.clear_text keeps unencrypted values here: write them encrypted"
+            remedy = "clear text in an encrypted key-space stays here: put the entity again"
             return dict.fromkeys(regions, remedy)
         membership = self._membership
         key_space = key_space_of(entity.entity_id)

@@ -1,10 +1,11 @@
 """Dead letters: what could not be handled, with its reason, and the way back. Pure."""
 
-from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from collections.abc import Container, Iterator
+from typing import Any, Final, NamedTuple, cast
 
+from connectors.ciphertext.clear_text import PUT_AT_NODE, refuse_clear_text
 from connectors.log import LogRecord, NewRecord
-from schemas.changes import AGE_MS_MAX, DRIFT_MS_MAX, LATE
+from schemas.changes import AGE_MS_MAX, DRIFT_MS_MAX, LATE, StateChange
 from schemas.clocks import stamp_wall_ms
 from schemas.errors import DwcpError, InvalidChangeError
 from schemas.event_times import TIMED
@@ -70,13 +71,14 @@ def read_dead_letter(value: bytes) -> Record:
 
 
 def replayed(
-    letter: Record, region: str, partition_count: int, now_ms: int
+    letter: Record, region: str, partition_count: int, now_ms: int, encrypted: Container[str]
 ) -> list[tuple[int, NewRecord]]:
     """Return what to write into `dwcp.state` to try a letter's changes again, with partitions.
 
     A change keeps its time and what it had seen, so that it does not win over what was written
     since; one whose clock was ahead takes the time when Kafka appended it. An event's time stays
     if it was within its limit, because other events are ordered against it. `now_ms` is Kafka's.
+    Clear text for an `encrypted` key-space is refused.
 
     Raises:
         InvalidChangeError: It cannot be written again: why, and what else to do.
@@ -96,6 +98,7 @@ def replayed(
     producer = event.get("producer", "replay")
     records = []
     for change in event["changes"] if name == "StateBatch" else [event]:
+        refuse_clear_text(cast("StateChange", change), encrypted, PUT_AT_NODE)
         partition = partition_of(change["entity_id"], partition_count)
         mended = _mended(change, region, letter["record_time_ms"])
         if stamp_wall_ms(mended["hybrid_timestamp"]) < now_ms - AGE_MS_MAX:

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
+from connectors.encrypted_key_spaces import EncryptedKeySpaces
 from connectors.log import Log, LogRecord
 from connectors.regions import state_partition_count
 from connectors.timing import wall_ms
@@ -56,7 +57,8 @@ def add_dead_letters(app: web.Application, region: str, log: Log) -> None:
         if call.is_dry_run:
             count = await state_partition_count(log)
             plain = await LetterContents(log, region).plain(letter)
-            changes = len(replayed(plain, region, count, wall_ms())) if plain else 0
+            encrypted = await EncryptedKeySpaces(log).read()
+            changes = len(replayed(plain, region, count, wall_ms(), encrypted)) if plain else 0
             return {"changes": changes, "is_dry_run": True}
         changes = await replay_letter(log, name, letter)
         return {"changes": changes}

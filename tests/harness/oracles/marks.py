@@ -65,7 +65,6 @@ class File(NamedTuple):
 
     topics: dict
     key_spaces: dict
-    withholds_clear_text: bool = False
     is_replicated: bool = True
 
     def allows(self, write, region):
@@ -75,7 +74,7 @@ class File(NamedTuple):
         if region not in self.key_spaces.get(write.place.partition("/")[0], [region]):
             return False
         is_clear = write.kind is not Kind.ENCRYPTED and write.place.startswith("patients/")
-        is_kept = not self.is_replicated or (self.withholds_clear_text and is_clear)
+        is_kept = not self.is_replicated or is_clear
         return write.kind is Kind.KEY or not is_kept
 
 

@@ -230,7 +230,7 @@ async def test_a_flag_means_what_it_says_and_a_slip_lists_nothing(leader: WebNod
 
 
 async def test_a_leaders_error_reaches_the_client_unchanged(nodes: list[WebNode]) -> None:
-    nodes[0].module("consensus").keys._encrypted = {"jobs"}
+    nodes[0].module("consensus").keys._encrypted = lambda: {"jobs"}
     direct, forwarded = [await node.post("/kv/jobs/a", {"value": 1}) for node in nodes]
 
     assert (forwarded[0], forwarded) == (400, direct)

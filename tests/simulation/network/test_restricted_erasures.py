@@ -29,7 +29,6 @@ async def test_withheld_clear_text_is_erased_without_its_id_leaving(tmp_path, is
         for region in world:
             region.configure(state={"partition_count": 1})
             region.configure(**encrypted(tmp_path, "patients"))
-        east.configure(encryption={"clear_text": "withhold"})
         if is_old:
             await east.log_before_switch(*changes)
         await world.start()

@@ -135,7 +135,6 @@ async def test_sync_confirms_no_clear_text_that_is_withheld(tmp_path):
         for region in world:
             region.configure(state=STATE)
             region.configure(**encrypted(tmp_path, "patients"))
-        east.configure(encryption={"clear_text": "withhold"})
         await world.start()
         await east.produce(put("patients/1", {"name": "Ann"}))
         path = "/federation/sync/patients/1?wait_s=50"

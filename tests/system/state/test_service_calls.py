@@ -8,20 +8,26 @@ import re
 import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import aiohttp
 import pytest
 from confluent_kafka import Producer
 from dwcp_client import Client, DwcpError
 
+from connectors.encrypted_key_spaces import ENCRYPTED_KEY
 from dwcp.client.http import NodeAccess, get_json, get_text, post_json
 from dwcp.testing import Regions
 from schemas.errors import NodeError
+from schemas.registry import decode_event
+from streams.links.baselines import Directory
 from streams.move.host.qmp import monitor
 from tests.harness.asking import shown
 from tests.harness.described import Description
 from tests.harness.fleet_hosts import FleetHost
 from tests.harness.guest import BOOT_SECTOR, why_missing
+from tests.harness.markdown import fenced, transcript
 from tests.harness.repository import ROOT
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
@@ -43,7 +49,6 @@ def regions(tmp_path_factory):
         "encryption": {
             "keys": str(GO / "testdata" / "master-keys.json"),
             "key_spaces": ["patients"],
-            "clear_text": "withhold",
         },
     }
     with Regions(folder, ("east", "west", "south"), config=config, backend="embedded") as running:
@@ -72,6 +77,89 @@ def go(regions, folder, *words, **options):
         variables[f"{name.upper()}_IMAGES"] = str(regions.folder / name / "images")
     command = ["go", *words]
     return subprocess.Popen(command, cwd=folder, env=os.environ | variables, text=True, **options)
+
+
+def topics_with(region, text):
+    """Search all records, aborted ones too. Only `dwcp.baselines` holds them encoded."""
+    kafka, baselines, found = StockKafka(region.bootstrap), Directory(1 << 30), set()
+    names = [name for name in kafka.topics() if not name.startswith("__")]
+    with ThreadPoolExecutor(len(names)) as threads:
+        contents = threads.map(partial(kafka.read, committed=False, is_live=True), names)
+    for topic, partitions in zip(names, contents, strict=True):
+        for records in partitions.values():
+            for record in records.values():
+                parts = [record.key, record.value, *(value for _, value in record.headers)]
+                if topic == "dwcp.baselines" and record.value:
+                    _, baseline = decode_event(record.value)
+                    baselines.take(baseline)
+                    parts.append(baselines.content(int.from_bytes(baseline["name"])))
+                if text.encode() in b"".join(filter(None, parts)):
+                    found.add(topic)
+    return found
+
+
+async def test_a_backup_of_an_encrypted_key_space_is_restored_only_as_ciphertext(regions, tmp_path):
+    """It comes first, because it restores all that the region holds."""
+
+    def typed(line):
+        line = line.replace("eu-west.yaml", str(east.config)).replace("eu-west", "east")
+        line = re.sub(r"\bdwcp ", f"{sys.executable} -m dwcp ", line)
+        variables = os.environ | VARIABLES | {"XDG_DATA_HOME": str(tmp_path)}
+        options = {"cwd": tmp_path, "env": variables, "capture_output": True, "text": True}
+        return subprocess.run(["/bin/sh", "-c", line], **options, check=False)
+
+    east, west = regions["east"], regions["west"]
+    guide = (ROOT / "docs" / "backup.md").read_text()
+    dump, restore, nightly = (command for command, _ in transcript(guide))
+    (restore_with_key,) = fenced(guide, "sh")
+    assert not typed(f"dwcp context add eu-west --url {east.url}").returncode
+    async with client(east) as writer:
+        await writer.put("patients/17", {"name": "Annabel Lee"})
+        assert [typed(line).returncode for line in (dump, nightly)] == [0, 0]
+        await writer.put("patients/17", {"name": "a wrong write"})
+
+    refused = [typed(restore.replace("--region eu-west", f"--bootstrap {east.bootstrap}"))]
+    StockKafka(east.bootstrap).write("dwcp.region", [(ENCRYPTED_KEY, None)])  # as under 0.8.0
+    refused.append(typed(restore))
+    for result in refused:
+        assert (result.returncode, "--config" in result.stdout) == (1, True), result
+    assert not typed(restore_with_key).returncode
+
+    await shows(west, "/state/patients/17", lambda row: row["document"] == {"name": "Annabel Lee"})
+    assert "nothing readable" in dwcp(east, "erase", "patients/17").stdout
+    for region in (east, west):
+        assert not topics_with(region, "Annabel Lee")
+
+
+async def test_clear_text_is_reported_withheld_and_found_by_erase(regions):
+    east, west = regions["east"], regions["west"]
+    StockKafka(east.bootstrap).create("visits")
+    await post_json(west.url, "/mirror", {"from": "east", "topic": "visits"}, ACCESS)
+    producer = Producer({"bootstrap.servers": east.bootstrap, "partitioner": "murmur2_random"})
+    for topic in ("dwcp.state", "visits"):
+        change = {"entity": "patients/18", "document": {"name": f"Ann of {topic}"}}
+        producer.produce(topic, json.dumps(change), "patients/18")
+    assert producer.flush(60) == 0
+
+    await shows(east, "/status", lambda status: "clear text" in status["modules"]["state"]["cause"])
+    metrics = await get_text(east.url, "/metrics", ACCESS)
+    assert 'dwcp_clear_text_changes_total{key_space="patients"} 1.0' in metrics
+    await shows(
+        west, "/mirror", lambda m: any(r["topic"] == "visits" and r["records"] for r in m["topics"])
+    )
+    erased = dwcp(east, "erase", "patients/18", "--json")
+
+    report = json.loads(erased.stdout)
+    places = {(row["region"], row["topic"]) for row in report["readable"]}
+    assert (erased.returncode, report["unsearched"]) == (1, [])
+    assert places - {("east", "dwcp.snapshots"), ("east", "dwcp.merged")} == {
+        ("east", "dwcp.state"),
+        ("east", "visits"),
+        ("west", "east.visits"),
+    }
+    assert not (await get_json(west.url, "/status", ACCESS))["contradictions"]
+    assert "dwcp.state" in topics_with(east, "Ann of dwcp.state")
+    assert not topics_with(west, "Ann of dwcp.state")
 
 
 async def test_one_log_name_in_two_regions_does_not_degrade_health(regions):
@@ -120,35 +208,6 @@ async def test_faust_s_pages_show_every_agent_and_need_a_token(regions):
     for path in ("/assignment/", "/graph/"):
         with pytest.raises(NodeError, match="Bearer"):
             await get_text(east.url, path)
-
-
-async def test_clear_text_is_reported_withheld_and_found_by_erase(regions):
-    east, west = regions["east"], regions["west"]
-    StockKafka(east.bootstrap).create("visits")
-    await post_json(west.url, "/mirror", {"from": "east", "topic": "visits"}, ACCESS)
-    producer = Producer({"bootstrap.servers": east.bootstrap, "partitioner": "murmur2_random"})
-    for topic in ("dwcp.state", "visits"):
-        change = {"entity": "patients/18", "document": {"name": "Ann"}}
-        producer.produce(topic, json.dumps(change), "patients/18")
-    assert producer.flush(60) == 0
-
-    await shows(east, "/status", lambda status: "clear text" in status["modules"]["state"]["cause"])
-    metrics = await get_text(east.url, "/metrics", ACCESS)
-    assert 'dwcp_clear_text_changes_total{key_space="patients"} 1.0' in metrics
-    await shows(
-        west, "/mirror", lambda m: any(r["topic"] == "visits" and r["records"] for r in m["topics"])
-    )
-    erased = dwcp(east, "erase", "patients/18", "--json")
-
-    report = json.loads(erased.stdout)
-    places = {(row["region"], row["topic"]) for row in report["readable"]}
-    assert (erased.returncode, report["unsearched"]) == (1, [])
-    assert places - {("east", "dwcp.snapshots"), ("east", "dwcp.merged")} == {
-        ("east", "dwcp.state"),
-        ("east", "visits"),
-        ("west", "east.visits"),
-    }
-    assert not (await get_json(west.url, "/status", ACCESS))["contradictions"]
 
 
 async def test_a_filling_consensus_group_shows_in_health_and_metrics(regions):

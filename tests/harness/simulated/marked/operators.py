@@ -229,7 +229,6 @@ class Operators(Load):
         node = region.launch(
             slot,
             residency={"topics": file.topics, "key_spaces": file.key_spaces},
-            encryption={"clear_text": "withhold" if file.withholds_clear_text else "report"},
             state={"replicated": file.is_replicated},
         )
         self.run.note(f"{node} starts with {file}", *_settings_of(file))
@@ -246,7 +245,6 @@ class Operators(Load):
         return File(
             rules(self.dice.choice(["payments", "pay*"]), "dwcp.wal.votes-*"),
             rules("cards", "patients"),
-            withholds_clear_text=self.dice.random() < 0.4,
             is_replicated=self.dice.random() < 0.88,
         )
 
@@ -255,7 +253,6 @@ def _settings_of(file):
     is_set = {
         "residency.topics": file.topics,
         "residency.key_spaces": file.key_spaces,
-        "encryption.clear_text": file.withholds_clear_text,
         "state.replicated": not file.is_replicated,
     }
     return [f"files with {setting}" for setting in is_set if is_set[setting]]
