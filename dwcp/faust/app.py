@@ -234,14 +234,6 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
             if self._kafka_log is not None:
                 await self._kafka_log.close()
 
-    async def check_state_record(self, value: bytes) -> None:
-        """Raise `InvalidChangeError` for a record with clear text in an encrypted key-space."""
-        encrypted = await self._encrypted.recent()
-        if encrypted and may_name(value, encrypted):
-            with contextlib.suppress(EventError):  # it is withheld, and becomes a dead letter
-                for change in changes_of(value, "")[1]:
-                    refuse_clear_text(change, encrypted, PUT_AT_NODE)
-
     def on_webserver_init(self, web: Any) -> None:
         """See `faust.App`."""
         if self.conf.web_tables_enabled and AnyKeyPage.view_path not in web.views:  # called twice
@@ -287,6 +279,14 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
             self._kafka_log = KafkaLog(self._client)
         return self._kafka_log
 
+    async def _check_state_record(self, value: bytes) -> None:
+        """Raise `InvalidChangeError` for a record with clear text in an encrypted key-space."""
+        encrypted = await self._encrypted.recent()
+        if encrypted and may_name(value, encrypted):
+            with contextlib.suppress(EventError):  # it is withheld, and becomes a dead letter
+                for change in changes_of(value, "")[1]:
+                    refuse_clear_text(change, encrypted, PUT_AT_NODE)
+
     async def _place_after_outage(self, change: Change) -> Append:
         """Wait for Kafka, as the commits do. A missing topic is the user's to mend."""
         if self._state_partition_count:
@@ -301,7 +301,7 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
 
     async def _place(self, change: Change) -> Append:
         value, entity_id = record_value(change), entity_id_of(change.entity)
-        await self.check_state_record(value)
+        await self._check_state_record(value)
         if not self._state_partition_count:
             self._state_partition_count = await visible_partition_count(self._kafka(), STATE_TOPIC)
         partition = partition_of(entity_id, self._state_partition_count)

@@ -39,7 +39,7 @@ class _Producer(faust_transport.Producer):
 
     async def send(self, topic: str, key: Any, value: Any, *args: Any, **options: Any) -> Any:
         if topic == STATE and value:
-            await self.app.check_state_record(value)
+            await self.app._check_state_record(value)  # noqa: SLF001 - not for users
         sent = await super().send(topic, key, value, *args, **options)
         if topic not in self.app.tables.changelog_topics:
             self._track(sent)
