@@ -1,6 +1,6 @@
 # Three regions on one machine, each with a Kafka and a node, links encrypted.
 #
-#   export DWCP_READ_TOKEN=... DWCP_WRITE_TOKEN=...
+#   export DWCP_READ_TOKEN=... DWCP_WRITE_TOKEN=... DWCP_SERVICE_TOKEN=...
 #   docker compose -f docker/compose.yaml up
 
 x-kafka: &kafka
@@ -26,8 +26,9 @@ x-node: &node
   # A node that finds no Kafka, or no certificate yet, ends and says why.
   restart: unless-stopped
   environment:
-    DWCP_READ_TOKEN: ${DWCP_READ_TOKEN:?choose a token for readers}
-    DWCP_WRITE_TOKEN: ${DWCP_WRITE_TOKEN:?choose a token for writers}
+    DWCP_READ_TOKEN: ${DWCP_READ_TOKEN:?choose a token with which operators read}
+    DWCP_WRITE_TOKEN: ${DWCP_WRITE_TOKEN:?choose a token with which operators write}
+    DWCP_SERVICE_TOKEN: ${DWCP_SERVICE_TOKEN:?choose a token for your service, which opens only data}
   depends_on:
     certs:
       condition: service_completed_successfully

@@ -4,10 +4,14 @@ config:
   region: eu-west
   kafka: {bootstrap: "kafka:9092"}
   peers: {us-east: "dwcp.us-east.example:7400"} # the Service dwcp-link there
-  web: {plain: true} # tokens cross the pods' network unencrypted; https.yaml turns TLS on
+  web:
+    plain: true # tokens cross the pods' network unencrypted; https.yaml turns TLS on
+    services: # one entry for each; their tokens open only data
+      app: {token: {file: /etc/dwcp/secrets/dwcp-tokens/DWCP_SERVICE_TOKEN}}
   gossip: {enabled: true}
   state: {partition_count: 12, keep_partition_count: true}
   # With three brokers or more, add `replication_factor: 3` to `state`.
+secrets: [dwcp-tokens]
 link:
   secret: dwcp-link
   regionService: true

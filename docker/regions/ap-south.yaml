@@ -13,3 +13,5 @@ web:
   plain: true # tokens travel unencrypted, but not off this machine: elsewhere, set `tls` instead
   read_token: {env: DWCP_READ_TOKEN}
   write_token: {env: DWCP_WRITE_TOKEN}
+  services:
+    app: {token: {env: DWCP_SERVICE_TOKEN}}

@@ -22,7 +22,7 @@ from tests.harness.repository import ROOT
 
 CHART = ROOT / "deploy/helm/dwcp"
 REGION_VALUES = yaml.safe_load((CHART.parent / "region.yaml").read_text())
-TOKENS = {"DWCP_READ_TOKEN": "r" * 32, "DWCP_WRITE_TOKEN": "w" * 32}
+TOKENS = {"DWCP_READ_TOKEN": "r" * 32, "DWCP_WRITE_TOKEN": "w" * 32, "DWCP_SERVICE_TOKEN": "s" * 32}
 
 
 def helm(*words, values, kubernetes="1.31.0"):

@@ -33,6 +33,7 @@ INSTRUCTIONS = {
 def tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DWCP_READ_TOKEN", "r" * 32)
     monkeypatch.setenv("DWCP_WRITE_TOKEN", "w" * 32)
+    monkeypatch.setenv("DWCP_SERVICE_TOKEN", "s" * 32)
 
 
 def compose() -> dict[str, Any]:
@@ -122,6 +123,7 @@ def test_a_region_s_configuration_is_good_and_fits_the_compose_file(region: str)
     node = services[f"node-{region}"]
     assert f"./regions/{region}.yaml:/etc/dwcp/region.yaml:ro" in node["volumes"]
     assert set(node["environment"]) >= {"DWCP_READ_TOKEN", "DWCP_WRITE_TOKEN"}
+    assert config.web.service_token("app") == node["environment"]["DWCP_SERVICE_TOKEN"]
 
 
 def test_the_compose_file_names_only_what_is_there() -> None:

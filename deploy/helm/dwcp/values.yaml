@@ -22,6 +22,7 @@ config: {}
 extraArgs: []
 
 # An existing Secret with the keys DWCP_READ_TOKEN and DWCP_WRITE_TOKEN, of 16 characters or more.
+# They are for operators. Give services their own, under `config.web.services`.
 tokenSecret: dwcp-tokens
 # Existing Secrets to mount at /etc/dwcp/secrets/NAME: key stores, keytabs, files for ${file:...}.
 secrets: []

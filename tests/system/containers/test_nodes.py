@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.containers, pytest.mark.timeout(2_400)]  # with the bu
 REGIONS = ("eu-west", "us-east")
 READY_S = 300.0
 COMPOSE_PORTS = (6066, 6067, 6068)
-TOKENS = {"DWCP_READ_TOKEN": "r" * 32, "DWCP_WRITE_TOKEN": "w" * 32}
+TOKENS = {"DWCP_READ_TOKEN": "r" * 32, "DWCP_WRITE_TOKEN": "w" * 32, "DWCP_SERVICE_TOKEN": "s" * 32}
 
 
 @pytest.fixture

@@ -80,7 +80,7 @@ def test_the_nodes_of_two_releases_link(two_clusters, tmp_path):
             "kafka": {"bootstrap": getattr(two_clusters, region).config["bootstrap.servers"]},
             "peers": {peer: links[peer]},
             "link": {"listen": links[region]},
-            "web": {"port": free_port(), "plain": True},
+            "web": REGION_VALUES["config"]["web"] | {"port": free_port()},
         }
         manifests = render(REGION_VALUES | {"config": config})
         return Pod(manifests, 0, tmp_path / region, {"dwcp-link": secret})
@@ -89,5 +89,7 @@ def test_the_nodes_of_two_releases_link(two_clusters, tmp_path):
     with a.running(), b.running():
         for pod in (a, b):
             pod.run.until(pod.is_ready, "the readiness probe")
-        assert a.succeeds('dwcp state put vm-1 {"power":"on"} --type vm')
+        service = f"--token {TOKENS['DWCP_SERVICE_TOKEN']}"
+        assert a.succeeds(f'dwcp state put vm-1 {{"power":"on"}} --type vm {service}')
+        assert not a.succeeds(f"dwcp federation leave b {service}")
         b.run.until(lambda: b.succeeds("dwcp state get vm-1"), "the replicated entity")
