@@ -144,6 +144,9 @@ func (c *Client) FollowQuery(ctx context.Context, live *LiveQuery) error {
 	live.position = FromStart
 	for retries := c.newBackoff(); ; {
 		hasAdvanced, err := live.watch(ctx, c)
+		if live.OnBreak != nil {
+			live.OnBreak(err)
+		}
 		var refusal *Error
 		if Reason(err) == "PositionExpired" {
 			clear(live.table)
@@ -166,6 +169,7 @@ type LiveQuery struct {
 	OnChange    func(map[string]Entity) // as in [Client.Follow]
 	KeepUnheard bool                    // as in [Client.FollowWithUnheard]
 	OnWrite     func(id string)         // optional; names each entry of the table that is set or removed, before OnChange
+	OnBreak     func(error)             // optional; gets the reason whenever a watch has ended
 
 	table     map[string]Entity
 	position  Position

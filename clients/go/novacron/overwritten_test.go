@@ -15,12 +15,12 @@ func TestAMissingWriteIsReportedOnceItIsDue(t *testing.T) {
 	for age, isReported := range map[time.Duration]bool{0: false, 2 * appliedWithin: true} {
 		var reported error
 		publisher, _ := NewPublisher(PublisherConfig{
-			Client: &dwcp.Client{URL: os.Getenv("EAST_URL")}, Source: "east", Prefix: "overwritten/",
+			Client: &dwcp.Client{URL: os.Getenv("EAST_URL")}, Source: "east", Prefix: "overwritten/east/host-1/",
 			Read: func() map[string]any { return nil }, OnError: func(err error) { reported = err },
 		})
-		publisher.published["overwritten/vm"] = publication{[]byte(`{"data": 1}`), time.Now().Add(-age)}
+		publisher.published["overwritten/east/host-1/vm"] = publication{[]byte(`{"data": 1}`), time.Now().Add(-age)}
 
-		err := publisher.compareWithListing(t.Context())
+		err := publisher.listIfDue(t.Context())
 
 		// The listing may only lag, so the entity must still be deleted.
 		changes, _ := publisher.changesTo(nil)

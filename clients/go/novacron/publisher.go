@@ -1,18 +1,18 @@
 package novacron
 
-// This file keeps the entities under a prefix equal to what a manager holds.
+// This file publishes what a manager holds.
 //
-// An event only says that something has changed, and its content is never used. So events may come
-// late, twice or out of order, and nothing piles up while no node answers.
+// It reads all states again and again, and uses no event's content. So a change needs no event, and
+// nothing piles up while no node answers.
 
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/url"
 	"slices"
 	"strings"
 	"sync"
@@ -22,43 +22,52 @@ import (
 )
 
 const (
+	readingInterval        = 500 * time.Millisecond
 	defaultListingInterval = 30 * time.Second
 	firstRetryPause        = time.Second
+	maxRetryPause          = 4 * time.Second
 	stepTimeout            = 30 * time.Second // of one listing, and of the writes for one reading
 	writesAtOnce           = 32
 
-	// NovaCron emits a deletion before it removes the VM from its manager.
-	rereadAfter = 250 * time.Millisecond
+	heartbeatLifetime = 15 * time.Second
+	renewalInterval   = heartbeatLifetime / 3
 
-	// A listing may lack a write that is more recent, because the region has not applied it yet.
-	appliedWithin = 10 * time.Second
+	namesInPrefix  = 3    // as in vms/eu-west/host-3/
+	maxEntityBytes = 1024 // the nodes'
 )
-
-// ErrOverwritten means that a [Publisher] has found something else than it wrote. It writes again.
-var ErrOverwritten = errors.New("novacron: the region does not show what was published")
 
 // PublisherConfig says what to publish. Only Interval and OnError are optional.
 type PublisherConfig struct {
 	Client *dwcp.Client // for the nodes of the cluster's own region
 	Source string       // the cluster
 
-	// Prefix, such as vms/eu-west/, belongs to this publisher alone: it deletes every other entity
-	// there. Longer prefixes, such as vms/eu-west/host-2/, are left alone.
+	// Prefix ends with the names of the cluster and of the manager, as in vms/eu-west/host-3/.
+	// The manager's name should be the same after a restart.
 	Prefix string
 
-	// Read returns all current states by id. Each is stored as an [Update.State] is.
+	// Read returns all current states by id. Each is stored as an [Update.State] is. They are
+	// encoded after it returns, so they must share no map with the manager.
 	Read func() map[string]any
 
 	Interval time.Duration // between listings of the prefix; default 30 s
 	OnError  func(error)   // gets each failure, which is then retried; by default it is logged
 }
 
-// Publisher keeps the entities under a prefix equal to a set of states, such as a manager's VMs.
-// It waits only for its own region, from which the entities go to all others.
+// Publisher stores a set of states, such as a manager's VMs, as entities. It waits only for its own
+// region, from which the entities go to all others.
+//
+// It deletes only what Read has returned before and no longer does. What an earlier process has
+// left stays, and gets the field "unconfirmed", until Read returns its id or somebody deletes it.
 type Publisher struct {
 	config    PublisherConfig
+	name      string // of this process, in its documents
 	woken     chan struct{}
-	published map[string]publication // by entity
+	published map[string]publication // by entity, from its first reading to its deletion
+	unnamed   map[string]bool        // what 0.8.0 had in the region's prefix at our start; nil until that is listed
+
+	listedAt   time.Time
+	renewedAt  time.Time // of the heartbeat
+	heardSince time.Time // when the heartbeat began, or came back after a lapse
 }
 
 // publication is an entity's last confirmed write. The zero value means that its content is unknown.
@@ -67,18 +76,15 @@ type publication struct {
 	writtenAt time.Time
 }
 
-// EntityUnder returns the entity in which a [Publisher] stores an id. The id is escaped as in a
-// URL's path, so that one with a slash cannot reach into another publisher's prefix.
-func EntityUnder(prefix, id string) string { return prefix + url.PathEscape(id) }
-
 // NewPublisher returns a publisher that begins with [Publisher.Run].
 func NewPublisher(config PublisherConfig) (*Publisher, error) {
 	if config.Client == nil || config.Source == "" || config.Read == nil {
 		return nil, errors.New("novacron: set PublisherConfig.Client, Source and Read")
 	}
 	path, endsWithSlash := strings.CutSuffix(config.Prefix, "/")
-	if !endsWithSlash || slices.Contains(strings.Split(path, "/"), "") {
-		const remedy = "give names that each end with a slash, such as vms/eu-west/"
+	names := strings.Split(path, "/")
+	if !endsWithSlash || len(names) < namesInPrefix || slices.Contains(names, "") {
+		const remedy = "end it with the names of the cluster and of this manager, each with a slash, such as vms/eu-west/host-3/"
 		return nil, fmt.Errorf("novacron: PublisherConfig.Prefix = %.200q: %s", config.Prefix, remedy)
 	}
 	if config.Interval < 0 {
@@ -88,10 +94,15 @@ func NewPublisher(config PublisherConfig) (*Publisher, error) {
 	if config.OnError == nil {
 		config.OnError = func(err error) { slog.Error("novacron: publishing failed", "error", err) }
 	}
-	return &Publisher{config: config, woken: make(chan struct{}, 1), published: map[string]publication{}}, nil
+	return &Publisher{
+		config:    config,
+		name:      rand.Text(),
+		woken:     make(chan struct{}, 1),
+		published: map[string]publication{},
+	}, nil
 }
 
-// Wake says that a state may have changed. It never waits, and any goroutine may call it.
+// Wake has the states read at once. It never waits, and any goroutine may call it.
 func (p *Publisher) Wake() {
 	select {
 	case p.woken <- struct{}{}:
@@ -101,114 +112,62 @@ func (p *Publisher) Wake() {
 
 // Run publishes until ctx ends, and returns its error. The entities then stay. Call it once.
 //
-// It writes what has changed after each [Publisher.Wake]. It also lists the prefix and corrects it:
-// at the start, at every interval, and after a failure.
+// It reads the states twice a second, and writes what has changed. It also lists the prefix and
+// corrects it, at the start and at every interval.
 func (p *Publisher) Run(ctx context.Context) error {
-	listing := time.NewTimer(0)
-	defer listing.Stop()
-	var reread <-chan time.Time
-	var retryPause time.Duration // 0 while nothing fails
-	for {
-		var listingErr error
-		isListing := false
+	for pause := readingInterval; ; {
+		err := errors.Join(p.listIfDue(ctx), p.publish(ctx))
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if err == nil {
+			pause = readingInterval
+		} else {
+			p.config.OnError(err)
+			pause = min(max(2*pause, firstRetryPause), maxRetryPause)
+		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-p.woken:
-			reread = time.After(rereadAfter)
-		case <-reread:
-		case <-listing.C:
-			isListing, listingErr = true, p.compareWithListing(ctx)
-		}
-		err := errors.Join(listingErr, p.writeChanges(ctx))
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		if err != nil {
-			p.config.OnError(err)
-		}
-		switch {
-		case err == nil && isListing:
-			retryPause = 0
-			listing.Reset(p.config.Interval)
-		case err != nil && (isListing || retryPause == 0): // further events must not put the listing off
-			retryPause = min(max(2*retryPause, firstRetryPause), p.config.Interval)
-			listing.Reset(retryPause)
+		case <-time.After(pause):
 		}
 	}
 }
 
-// compareWithListing marks each entity as unknown that the region does not show as it was written.
-func (p *Publisher) compareWithListing(ctx context.Context) error {
-	dueBefore := time.Now().Add(-appliedWithin)
-	listed, err := p.list(ctx)
-	if err != nil {
-		return fmt.Errorf("novacron: listing %q: %w", p.config.Prefix, err)
-	}
-	var overwritten []string
-	for entity, known := range p.published {
-		if known.document == nil || isSameJSON(listed[entity], known.document) {
-			continue
-		}
-		p.published[entity] = publication{}
-		if known.writtenAt.Before(dueBefore) {
-			overwritten = append(overwritten, entity)
-		}
-	}
-	for entity := range listed {
-		if _, isKnown := p.published[entity]; !isKnown {
-			p.published[entity] = publication{}
-		}
-	}
-	if len(overwritten) > 0 { // no failure of this listing, and an early retry would only fight the other writer
-		const remedy = "give each manager a prefix of its own, and check this host's clock"
-		p.config.OnError(fmt.Errorf("%w: %q and %d more: %s", ErrOverwritten, slices.Min(overwritten), len(overwritten)-1, remedy))
-	}
-	return nil
-}
-
-func (p *Publisher) list(ctx context.Context) (map[string]json.RawMessage, error) {
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
-	defer cancel()
-	documents := map[string]json.RawMessage{}
-	for entity, err := range p.config.Client.Query(ctx, dwcp.Filter{Prefix: p.config.Prefix}, dwcp.QueryOptions{}) {
-		if err != nil {
-			return nil, err
-		}
-		if id, isUnder := strings.CutPrefix(entity.ID, p.config.Prefix); isUnder && !strings.Contains(id, "/") {
-			documents[entity.ID] = entity.Document
-		}
-	}
-	return documents, nil
-}
-
-// writeChanges stamps its writes with the time before it reads the states. So one that a node
-// stores late, after its call has failed, cannot hide what a later reading has found.
-func (p *Publisher) writeChanges(ctx context.Context) error {
+// publish stamps its writes with the time before it reads the states. So one that a node stores
+// late, after its call has failed, cannot hide what a later reading has found.
+func (p *Publisher) publish(ctx context.Context) error {
 	readAt := time.Now()
 	changes, failures := p.changesTo(p.config.Read())
 	for i, err := range p.submit(ctx, changes, readAt) {
 		change := changes[i]
-		delete(p.published, change.Entity) // after a failure, the next listing tells whether it exists
-		if err != nil {
+		switch {
+		case err != nil:
+			p.published[change.Entity] = publication{}
 			failures = append(failures, fmt.Errorf("%.200q: %w", change.Entity, err))
-		} else if !change.Delete {
+		case change.Delete:
+			delete(p.published, change.Entity)
+		default:
 			p.published[change.Entity] = publication{change.Document.(json.RawMessage), time.Now()}
 		}
 	}
 	if len(failures) > 0 {
 		return fmt.Errorf("novacron: %d of the entities under %q are not up to date, such as %w", len(failures), p.config.Prefix, failures[0])
 	}
-	return nil
+	return errors.Join(p.renewHeartbeat(ctx, readAt), p.adopt(ctx, readAt))
 }
 
-// changesTo leaves an entity as it is if its state cannot be encoded.
+// changesTo leaves an entity as it is if its state cannot be stored.
 func (p *Publisher) changesTo(states map[string]any) (changes []dwcp.Change, failures []error) {
 	isCurrent := make(map[string]bool, len(states))
 	for id, state := range states {
 		entity := EntityUnder(p.config.Prefix, id)
 		isCurrent[entity] = true
 		encoded, err := p.documentOf(state)
+		if len(entity) > maxEntityBytes { // its deletion would fail for ever too
+			err = fmt.Errorf("give an id that fits into %d bytes with the prefix", maxEntityBytes)
+		}
 		if err != nil {
 			failures = append(failures, fmt.Errorf("%.200q: %w", entity, err))
 		} else if !slices.Equal(encoded, p.published[entity].document) {
@@ -228,11 +187,31 @@ func (p *Publisher) documentOf(state any) (json.RawMessage, error) {
 	if err != nil {
 		return nil, err
 	}
-	return json.Marshal(document{p.config.Source, data})
+	return json.Marshal(vmDocument{document: document{p.config.Source, data}, Publisher: p.name})
+}
+
+// renewHeartbeat tells receivers that all of a recent reading is stored.
+func (p *Publisher) renewHeartbeat(ctx context.Context, readAt time.Time) error {
+	if time.Since(p.renewedAt) < renewalInterval || time.Since(readAt) > renewalInterval {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, renewalInterval)
+	defer cancel()
+	client := *p.config.Client
+	client.RetryFor = -1 // a retry would vouch for an old reading
+	heartbeat := dwcp.Change{Entity: heartbeatOf(p.config.Prefix, p.name), Document: struct{}{}, TTL: heartbeatLifetime}
+	if _, err := client.Write(ctx, heartbeat, ""); err != nil {
+		return fmt.Errorf("novacron: confirming the entities under %q: %w", p.config.Prefix, err)
+	}
+	if time.Since(p.renewedAt) > heartbeatLifetime {
+		p.heardSince = time.Now()
+	}
+	p.renewedAt = readAt
+	return nil
 }
 
 // submit returns the outcome of each change.
-func (p *Publisher) submit(ctx context.Context, changes []dwcp.Change, readAt time.Time) []error {
+func (p *Publisher) submit(ctx context.Context, changes []dwcp.Change, eventTime time.Time) []error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	outcomes, slots := make([]error, len(changes)), make(chan struct{}, writesAtOnce)
@@ -242,7 +221,7 @@ func (p *Publisher) submit(ctx context.Context, changes []dwcp.Change, readAt ti
 		writes.Add(1)
 		go func() {
 			defer writes.Done()
-			_, outcomes[i] = p.config.Client.SubmitTimed(ctx, change.At(readAt), dwcp.WriteOptions{})
+			_, outcomes[i] = p.config.Client.SubmitTimed(ctx, change.At(eventTime), dwcp.WriteOptions{})
 			<-slots
 		}()
 	}

@@ -11,7 +11,6 @@ import (
 	"maps"
 	"math"
 	"net/http"
-	"os"
 	"runtime"
 	"strings"
 	"sync"
@@ -65,9 +64,9 @@ func publish(t *testing.T, config novacron.PublisherConfig, through path, states
 	return p
 }
 
-// hourly leaves all work to events and retries.
+// hourly leaves all work to readings and retries.
 func hourly(t *testing.T) novacron.PublisherConfig {
-	return novacron.PublisherConfig{Prefix: t.Name() + "/", Interval: time.Hour}
+	return novacron.PublisherConfig{Prefix: t.Name() + "/east/host-1/", Interval: time.Hour}
 }
 
 func (p *publishing) set(states map[string]any) {
@@ -85,7 +84,7 @@ func (p *publishing) failure() error {
 
 func eventually[T comparable](t *testing.T, get func() T, want T) {
 	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); get() != want && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(patience); get() != want && time.Now().Before(deadline); {
 		time.Sleep(20 * time.Millisecond)
 	}
 	equal(t, get(), want)
@@ -94,8 +93,9 @@ func eventually[T comparable](t *testing.T, get func() T, want T) {
 func statesIn(t *testing.T, region, prefix string) map[string]string {
 	states := map[string]string{}
 	for entity, err := range clientIn(region).Query(t.Context(), dwcp.Filter{Prefix: prefix}, dwcp.QueryOptions{}) {
-		state, _ := novacron.StateOf(must(entity, err))
-		states[strings.TrimPrefix(entity.ID, prefix)] = string(state.Data)
+		if state, err := novacron.StateOf(must(entity, err)); err == nil {
+			states[strings.TrimPrefix(entity.ID, prefix)] = string(state.Data)
+		}
 	}
 	return states
 }
@@ -105,88 +105,20 @@ func expectInWest(t *testing.T, prefix, want string) {
 	eventually(t, func() string { return fmt.Sprint(statesIn(t, "west", prefix)) }, "map["+want+"]")
 }
 
-func putInEast(t *testing.T, id string) {
-	token := must(clientIn("east").Write(t.Context(), dwcp.Change{Entity: id, Document: map[string]int{"data": 0}}, ""))
+func putInEast(t *testing.T, id, document string) {
+	token := must(clientIn("east").Write(t.Context(), dwcp.Change{Entity: id, Document: json.RawMessage(document)}, ""))
 	must(clientIn("east").Get(t.Context(), id, dwcp.ReadOptions{Token: token}))
 }
 
-func TestTheGuidesListenerFollowsAMoveBetweenClusters(t *testing.T) {
-	adapterIn(t, "east", "unused", novacron.Options{})
-	defer func(prefix string) { VMPrefix = prefix }(VMPrefix)
-	managerIn := func(cluster string) *VMManager {
-		t.Setenv("DWCP_URL", os.Getenv(strings.ToUpper(cluster)+"_URL"))
-		t.Setenv("CLUSTER_ID", cluster)
-		VMPrefix = "moved/" + cluster + "/"
-		manager := &VMManager{vms: map[string]*VM{}}
-		publishVMs(t.Context(), manager)
-		return manager
-	}
-	east, west := managerIn("east"), managerIn("west")
-	expect := func(want string) {
-		t.Helper()
-		for _, region := range []string{"east", "west"} {
-			eventually(t, func() (shown string) {
-				states := statesIn(t, region, "moved/")
-				for _, cluster := range []string{"east", "west"} {
-					var state vmState
-					if json.Unmarshal([]byte(states[cluster+"/vm-1"]), &state) == nil {
-						shown += fmt.Sprintf("[%s %s %s]", cluster, state.Node, state.State)
-					}
-				}
-				return shown
-			}, want)
-		}
-	}
-	east.put("vm-1", "host-1", "stopped")
-	east.put("vm-1", "host-1", "running")
-	expect("[east host-1 running]")
-	east.put("vm-1", "host-2", "running")
-	expect("[east host-2 running]")
-	west.put("vm-1", "host-3", "running")
-	east.delete("vm-1")
-	expect("[west host-3 running]")
-
-	nova := components{adapter: adapterIn(t, "west", "unused", novacron.Options{})}
-	message := StateSyncMessage{Type: StateMessageTypeSynchronization, SourceCluster: "local", TargetCluster: "east", VMID: "vm-1"}
-	equal(t, nova.send(t.Context(), &message), nil)
-
-	west.delete("vm-1")
-	expect("")
-	west.put("vm-1", "host-3", "running")
-	expect("[west host-3 running]")
+func deleteInEast(t *testing.T, id string) {
+	must(clientIn("east").Write(t.Context(), dwcp.Change{Entity: id, Delete: true}, ""))
 }
 
-func TestAPublisherRemovesOnlyItsOwnLeftoversAtItsStart(t *testing.T) {
-	config := hourly(t)
-	config.Prefix += "east/"
-	for _, id := range []string{"east/gone", "east/stale", "east/host-2/kept", "east-2/kept", "vm-of-a-message"} {
-		putInEast(t, t.Name()+"/"+id)
-	}
-	publish(t, config, nil, map[string]any{"stale": 1})
-	expectInWest(t, t.Name()+"/", "east-2/kept:0 east/host-2/kept:0 east/stale:1 vm-of-a-message:0")
-}
-
-func TestLeftoversAreFoundBeyondTheFirstPage(t *testing.T) {
-	config, changes := hourly(t), []dwcp.Change{}
-	for number := range 1000 {
-		changes = append(changes, dwcp.Change{Entity: fmt.Sprint(config.Prefix, "a/", number), Document: vmInfo{}})
-	}
-	body := strings.NewReader(string(must(json.Marshal(map[string]any{"changes": changes}))))
-	must(http.Post(clientIn("east").URL+"/state", "application/json", body)).Body.Close()
-	putInEast(t, config.Prefix+"z")
-	count := func() int { return len(statesIn(t, "east", config.Prefix)) }
-	eventually(t, count, 1001)
-	publish(t, config, nil, nil)
-	eventually(t, count, 1000)
-	equal(t, len(statesIn(t, "east", config.Prefix+"z")), 0)
-}
-
-func TestOddIDsArePublishedAndRemovedAfterARestart(t *testing.T) {
-	first := publish(t, hourly(t), nil, map[string]any{"a/b": 1, "a%2Fb": 2, "..": 3, "ü ?#&": 4, "\xff": 5})
-	expectInWest(t, first.prefix, "%C3%BC%20%3F%23&:4 %FF:5 ..:3 a%252Fb:2 a%2Fb:1")
-	first.stop()
-	publish(t, hourly(t), nil, map[string]any{"a/b": 6})
-	expectInWest(t, first.prefix, "a%2Fb:6")
+func TestOddIDsArePublishedAndRemoved(t *testing.T) {
+	p := publish(t, hourly(t), nil, map[string]any{"a/b": 1, "a%2Fb": 2, "..": 3, "ü ?#&": 4, "\xff": 5})
+	expectInWest(t, p.prefix, "%C3%BC%20%3F%23&:4 %FF:5 ..:3 a%252Fb:2 a%2Fb:1")
+	p.set(map[string]any{"a/b": 6})
+	expectInWest(t, p.prefix, "a%2Fb:6")
 }
 
 func TestAStateThatCannotBeStoredHoldsUpNoOther(t *testing.T) {
@@ -210,7 +142,7 @@ func TestAnOutageIsMadeUpForWithoutAnotherEvent(t *testing.T) {
 	expectInWest(t, p.prefix, "changed:1 deleted:1")
 	isDown.Store(true)
 	p.set(map[string]any{"changed": 2, "created": 2})
-	eventually(t, func() bool { return strings.Contains(fmt.Sprint(p.failure()), "listing") }, true)
+	eventually(t, func() bool { return strings.Contains(fmt.Sprint(p.failure()), "3 of the entities") }, true)
 	isDown.Store(false)
 	expectInWest(t, p.prefix, "changed:2 created:2")
 }
@@ -239,13 +171,17 @@ func TestNothingPilesUpBeforeASilentNode(t *testing.T) {
 	equal(t, runtime.NumGoroutine() < before+50, true)
 }
 
+func isHeartbeat(request *http.Request) bool {
+	return strings.Contains(string(must(io.ReadAll(must(request.GetBody())))), "ttl_s")
+}
+
 func TestAWriteThatArrivesLateHidesNoLaterOne(t *testing.T) {
 	for name, late := range map[string]map[string]any{"put": {"vm": 2}, "delete": {}} {
 		t.Run(name, func(t *testing.T) {
 			var holdsNext atomic.Bool
 			held := make(chan *http.Request, 1)
 			p := publish(t, hourly(t), func(request *http.Request) (*http.Response, error) {
-				if request.Method == http.MethodPost && holdsNext.CompareAndSwap(true, false) {
+				if request.Method == http.MethodPost && !isHeartbeat(request) && holdsNext.CompareAndSwap(true, false) {
 					held <- request.Clone(t.Context())
 					return nil, io.ErrUnexpectedEOF
 				}
@@ -286,16 +222,17 @@ func TestListingsCorrectWhatNoEventHasToldAndRewriteNothingElse(t *testing.T) {
 	p.states["unannounced"] = 1
 	p.mutex.Unlock()
 	expectInWest(t, p.prefix+"un", "announced:1")
-	must(clientIn("east").Write(t.Context(), dwcp.Change{Entity: p.prefix + "unannounced", Delete: true}, ""))
-	must(clientIn("east").Write(t.Context(), dwcp.Change{Entity: p.prefix + "unknown", Document: vmInfo{}}, ""))
-	time.Sleep(3 * config.Interval)
+	written := must(clientIn("east").Get(t.Context(), p.prefix+"unannounced", dwcp.ReadOptions{})).Document
+	putInEast(t, p.prefix+"undeleted", string(written))
+	deleteInEast(t, p.prefix+"unannounced")
+	time.Sleep(time.Second)
 	expectInWest(t, p.prefix+"un", "announced:1")
 	equal(t, etag(), before)
 	equal(t, p.failure(), nil)
 }
 
 func TestAPrefixMustNameItsManager(t *testing.T) {
-	for _, prefix := range []string{"", "/", "vms//", "vms/east"} {
+	for _, prefix := range []string{"", "/", "vms//", "vms/east/", "vms/east//", "vms//host-1/", "vms/east/host-1"} {
 		read := func() map[string]any { return nil }
 		_, err := novacron.NewPublisher(novacron.PublisherConfig{Client: clientIn("east"), Source: "east", Prefix: prefix, Read: read})
 		equal(t, strings.Contains(fmt.Sprint(err), "Prefix = "), true)

@@ -9,8 +9,8 @@ import (
 )
 
 func TestAWatchThatBeginsAnewYieldsOnlyWhatHasChanged(t *testing.T) {
-	changes := tableChanges{documents: map[string][]byte{}, written: map[string]bool{}}
-	watch := func(ids ...string) []Received {
+	changes := newTableChanges()
+	watch := func(ids ...string) []dwcp.Entity {
 		table := map[string]dwcp.Entity{}
 		for _, id := range ids {
 			table[id] = dwcp.Entity{ID: id, Document: []byte(`{"data": 1}`)}
@@ -20,7 +20,7 @@ func TestAWatchThatBeginsAnewYieldsOnlyWhatHasChanged(t *testing.T) {
 	}
 	watch("kept", "deleted")
 	got := watch("kept", "new")
-	if len(got) != 2 || got[0].Entity != "new" || got[0].IsGone || got[1].Entity != "deleted" || !got[1].IsGone {
+	if len(got) != 2 || got[0].ID != "new" || got[0].Deleted() || got[1].ID != "deleted" || !got[1].Deleted() {
 		t.Fatalf("got %+v", got)
 	}
 }

@@ -6,18 +6,15 @@ package novacron_test
 // target gets a message of its own, messages need have no state, and each event has a goroutine.
 
 import (
+	"bytes"
 	"context"
 	"errors"
-	"log"
-	"maps"
 	"os"
 	"regexp"
-	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"example.com/dwcp"
 	"example.com/dwcp/novacron"
 )
 
@@ -82,8 +79,7 @@ func (c *components) emit(ctx context.Context, target string, events ...vmEvent)
 	return failures
 }
 
-// VMPrefix belongs to the VM manager of this process.
-var VMPrefix = "vms/" + os.Getenv("CLUSTER_ID") + "/"
+var VMPrefix = "vms/east/host-1/"
 
 func updateOf(message *StateSyncMessage) novacron.Update {
 	switch {
@@ -95,87 +91,15 @@ func updateOf(message *StateSyncMessage) novacron.Update {
 		return novacron.Update{Entity: novacron.EntityUnder(VMPrefix, message.VMID)}
 	}
 	return novacron.Update{
-		Entity: "vms/" + message.VMID,
+		Entity: novacron.EntityUnder("vms/", message.VMID),
 		Source: message.SourceCluster,
 		State:  message.StateData,
 		Time:   message.Timestamp,
 	}
 }
 
-type (
-	VMInfo  = vmInfo
-	VMEvent struct{}
-
-	VM struct{ node, state string }
-)
-
-func (v *VM) GetInfo() VMInfo { return VMInfo{State: v.state} }
-func (v *VM) NodeID() string  { return v.node }
-
-type VMManager struct {
-	mutex    sync.Mutex
-	vms      map[string]*VM
-	listener interface{ OnVMEvent(VMEvent) }
-}
-
-func (m *VMManager) AddEventListener(listener interface{ OnVMEvent(VMEvent) }) { m.listener = listener }
-
-func (m *VMManager) ListVMs() map[string]*VM {
-	m.mutex.Lock()
-	defer m.mutex.Unlock()
-	return maps.Clone(m.vms)
-}
-
-func (m *VMManager) put(id, node, state string) {
-	m.mutex.Lock()
-	defer m.mutex.Unlock()
-	m.vms[id] = &VM{node, state}
-	go m.listener.OnVMEvent(VMEvent{})
-}
-
-// delete emits its last event while the VM is still listed, as NovaCron does.
-func (m *VMManager) delete(id string) {
-	m.put(id, "", "deleting")
-	time.Sleep(20 * time.Millisecond)
-	m.mutex.Lock()
-	defer m.mutex.Unlock()
-	delete(m.vms, id)
-}
-
-type vmState struct {
-	VMInfo
-	Node string `json:"node"`
-}
-
-type vmListener struct{ publisher *novacron.Publisher }
-
-func (l *vmListener) OnVMEvent(VMEvent) { l.publisher.Wake() }
-
-func publishVMs(ctx context.Context, manager *VMManager) {
-	publisher, err := novacron.NewPublisher(novacron.PublisherConfig{
-		Client: &dwcp.Client{URL: os.Getenv("DWCP_URL")},
-		Source: os.Getenv("CLUSTER_ID"),
-		Prefix: VMPrefix,
-		Read: func() map[string]any {
-			states := map[string]any{}
-			for id, machine := range manager.ListVMs() {
-				states[id] = vmState{machine.GetInfo(), machine.NodeID()}
-			}
-			return states
-		},
-	})
-	if err != nil {
-		log.Fatal(err)
-	}
-	manager.AddEventListener(&vmListener{publisher})
-	go publisher.Run(ctx)
-}
-
 func TestTheStandInUsesTheGuidesCode(t *testing.T) {
-	guide, standIn := must(os.ReadFile("../../../docs/novacron.md")), must(os.ReadFile("standin_test.go"))
-	withoutPackages := strings.NewReplacer("vm.", "", "federation.", "")
-	for _, first := range []string{"var VMPrefix", "type vmState"} {
-		code := regexp.MustCompile(`(?s)\n` + first + `.*?\nfunc \w.*?\n}\n`).Find(guide)
-		equal(t, code != nil && strings.Contains(string(standIn), withoutPackages.Replace(string(code))), true)
-	}
+	guide, standIn := must(os.ReadFile(guidePath)), must(os.ReadFile("standin_test.go"))
+	code := regexp.MustCompile(`(?s)\nfunc updateOf.*?\n}\n`).Find(guide)
+	equal(t, code != nil && bytes.Contains(standIn, code), true)
 }

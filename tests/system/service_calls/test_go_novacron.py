@@ -20,7 +20,8 @@ async def test_go_novacron_connects_new_peers():
         world["west"].configure(hde={"enabled": False})
         await world.start()
 
-        command = ["go", "test", "-tags=live", "-count=1", "-timeout=100s", "./novacron"]
+        flags = ["-tags=live", "-count=1", "-timeout=200s", "-parallel=10"]  # they mostly wait
+        command = ["go", "test", *flags, "./novacron"]
         folder = ROOT / "clients" / "go"
         tests = await asyncio.to_thread(subprocess.run, command, cwd=folder, env=variables)
 
