@@ -20,6 +20,7 @@ GUIDES: Final = [
 ]
 # The tests that type a page's `sh` blocks.
 TYPED_BY: Final = {
+    "docs/backup.md": ["tests/system/state/test_service_calls.py"],
     "docs/erasure.md": ["tests/simulation/network/test_security_guides.py"],
     "docs/failover.md": [
         "tests/soak/test_runbook.py",

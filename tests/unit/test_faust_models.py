@@ -1,6 +1,5 @@
 """The models, the codec and the declarations of users' Faust apps."""
 
-import asyncio
 import contextlib
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, patch
@@ -14,6 +13,7 @@ from connectors.encrypted_key_spaces import EncryptedKeySpaces
 from connectors.kafka.consumer.progress import Progress
 from connectors.memory import MemoryCluster, MemoryLog
 from connectors.regions import claim_region
+from connectors.timing import now_s
 from dwcp.faust import App, Change, MergedEntity
 from dwcp.faust.tables import drop_copies
 from schemas.errors import ConfigError, InvalidChangeError
@@ -348,8 +348,7 @@ async def test_clear_text_for_an_encrypted_key_space_is_refused(app):
     await app.write(Change("patients/1", delete=True))
 
     await EncryptedKeySpaces(log).record(["staff"])
-    with patch("connectors.encrypted_key_spaces.RECENT_S", 0.5):
-        await asyncio.sleep(0.6)
+    with patch("connectors.encrypted_key_spaces.now_s", return_value=now_s() + 3):
         await app.write(change)
 
 
