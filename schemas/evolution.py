@@ -33,6 +33,7 @@ EVENTS: Final = (
     "Amendment",
     "SnapshotBucket",
     "SnapshotManifest",
+    "SnapshotPiece",
     "LinkSample",
     "TaskGraph",
     "Placement",

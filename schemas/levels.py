@@ -43,4 +43,6 @@ class Feature(NamedTuple):
 # The gates. One of the lowest level is always open, so a test asks for its deletion.
 DETOUR_WAIT: Final = Feature("waiting for rerouted changes", 3, Readers.NODE)
 SERVICE_CREDENTIALS: Final = Feature("the credential of a service", 3, Readers.REGION)
-FEATURES: Final = (DETOUR_WAIT, SERVICE_CREDENTIALS)
+LARGE_ENTITIES: Final = Feature("storing entities in pieces", 3, Readers.REGION)
+LARGE_TRANSFERS: Final = Feature("sending entities in pieces", 3, Readers.NODE)
+FEATURES: Final = (DETOUR_WAIT, SERVICE_CREDENTIALS, LARGE_ENTITIES, LARGE_TRANSFERS)

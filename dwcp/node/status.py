@@ -15,7 +15,7 @@ def idle_status() -> dict[str, Any]:
         "fingerprint": f"{0:016x}",
         "entities": 0,
         "partitions": [],
-        "ownership": {"assigned": [], "holds": [], "owners": {}, "troubles": {}},
+        "ownership": {"assigned": [], "holds": [], "in_pieces": [], "owners": {}, "troubles": {}},
         "changes_folded": {},
         "changes_superseded": {},
         "duplicates": {},

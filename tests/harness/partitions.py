@@ -8,11 +8,15 @@ def _raise(error):
     raise error
 
 
+async def _allow(_feature):
+    """All nodes are of this release."""
+
+
 class DrivenManager(PartitionManager):
     """Only what is assigned is recovered again after a loss; `loss_listeners` hear of any loss."""
 
     def __init__(self, region, count, log, on_moved=lambda: None, fail=_raise, **settings):
-        settings = StateSettings(region, count, neighbour_vectors=lambda _: [], **settings)
+        settings = StateSettings(region, count, lambda _: [], _allow, **settings)
         super().__init__(settings, log, on_moved, fail)
         self.maintenance = Maintenance(self)
         self.letters = self.context.letters

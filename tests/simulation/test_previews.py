@@ -12,6 +12,7 @@ from connectors.log import LogRecord, NewRecord, RecordRange
 from connectors.memory import MemoryLog
 from connectors.producer import StateProducer
 from schemas.errors import MalformedEventError
+from schemas.levels import OWN_LEVEL
 from schemas.registry import event_header
 from schemas.state_records import MARK
 from streams import topics
@@ -498,7 +499,7 @@ async def test_a_state_transfer_shows_no_type_of_a_refused_change(sites):
     bucket, units = bucket_of("vm"), asyncio.Queue()
     at_ams = StateTransfers(ams.manager, lambda: None, lambda: Rulebook("ams"), None, None)
     at_iad = StateTransfers(iad.manager, lambda: None, lambda: Rulebook("iad"), None, None)
-    giver = StateGiver(at_ams, "iad", units.put_nowait)
+    giver = StateGiver(at_ams, "iad", OWN_LEVEL, units.put_nowait)
     taker = StateTaker(at_iad, "ams", giver.on_order)
     giver.offer(0, "ams", ams.partition.state.vector["ams"])
     giving = asyncio.ensure_future(giver.run())

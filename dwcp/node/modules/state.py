@@ -69,7 +69,9 @@ class StateModule(Module):
         count = config.state.partition_count
         self.peer_digests = PeerDigests()
         vectors = partial(self.peer_digests.neighbour_vectors, node.membership)
-        settings = StateSettings(config.region, count, vectors, merges, self.encryption, ids)
+        settings = StateSettings(
+            config.region, count, vectors, node.levels.require, merges, self.encryption, ids
+        )
         self.partitions = manager = PartitionManager(
             settings, node.log, self._on_moved, node.fail, node.settings
         )
@@ -258,6 +260,7 @@ class StateModule(Module):
         return {
             "assigned": sorted(manager.assigned),
             "holds": sorted(manager.announced),
+            "in_pieces": sorted(p for p, owned in manager.active.items() if owned.has_pieces),
             "owners": {str(p): owner._asdict() for p, owner in sorted(self._owners().items())},
             "troubles": {
                 str(p): {"reason": error.reason, "message": str(error)}

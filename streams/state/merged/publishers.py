@@ -12,7 +12,7 @@ from streams.state.merged.publisher import MergedPublisher, Publishing
 from streams.state.merged.rounds import Rounds
 from streams.state.merged.status import PublishingStatus
 from streams.state.partitions.owning.partition import OwnedPartition
-from streams.topics import STATE
+from streams.state.snapshots.naming import name_by_last_write
 
 BEHIND_S: Final = 30.0  # from then on, a delay is trouble
 READS_MAX: Final = 2  # partitions that are compared with the topic at once
@@ -103,20 +103,11 @@ class Publishers:
             await work()
 
 
-def _name_by_last_write(publisher: MergedPublisher, entity_id: str) -> str:
-    """Let an operator find an entity without its id, which health must not show."""
-    entity = publisher.owned.state.read(entity_id)
-    if entity is None or (newest := entity.newest) is None:
-        return "a key"
-    place = f"{STATE}/{publisher.owned.number} in {newest.region}"
-    return f"the entity written at offset {newest.offset} of {place}"
-
-
 def _trouble(publisher: MergedPublisher, behind_s: float) -> str:
     if publisher.retries.trouble:
         return f"is not written: {publisher.retries.trouble}"
     for entity_id, why in () if publisher.output.is_waiting else publisher.left_out.items():
-        name = _name_by_last_write(publisher, entity_id)
+        name = name_by_last_write(publisher.owned.state.read(entity_id), publisher.owned.number)
         return f"is outdated (entities: {len(publisher.left_out):,}): {name} {why}"
     if behind_s > BEHIND_S:
         return f"is {behind_s:.0f} s behind" if publisher.is_filled else "is being filled"

@@ -15,6 +15,7 @@ from streams.state.partitions.log_ends import LogEnds
 from streams.state.partitions.view import StateView
 from streams.state.records.dead_letter_writer import DeadLetterWriter
 from streams.state.records.schema_ids import SchemaIds
+from streams.state.snapshots.store import RequireLevel
 
 
 class ArrivalGuard(Protocol):
@@ -54,6 +55,7 @@ class PartitionContext:
     letters: DeadLetterWriter
     schema_ids: SchemaIds | None
     encryption: Encryption | None
+    require_level: RequireLevel
     on_transferred: list[Callable[[int], None]] = field(default_factory=list)
     guards: list[ArrivalGuard] = field(default_factory=list)
     detours: Detours = field(default_factory=Detours)

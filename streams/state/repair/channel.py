@@ -45,7 +45,9 @@ class VerifyServer(Channel):
     async def run(self) -> None:
         """See `Channel`."""
         answer = partial(self._port.send, FrameType.VERIFY)
-        await self._verifier.serve(self._port.peer, self._requests, answer)
+        await self._verifier.serve(
+            self._port.peer, self._port.session.level, self._requests, answer
+        )
 
     def on_message(self, _kind: FrameType, record: Record) -> None:
         """See `Channel`."""

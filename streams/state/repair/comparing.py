@@ -13,11 +13,13 @@ Both ends are generators. They yield a request (`VerifyRequest`) to get the answ
 after which they want to go on.
 """
 
+import math
 from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, TypeVar
 
 from schemas.errors import MalformedMessageError
+from schemas.levels import LARGE_TRANSFERS
 from schemas.partitioning import key_space_of
 from schemas.registry import Record
 from streams.state.crdt.entity import Entity
@@ -38,7 +40,8 @@ from streams.state.repair.inventory import (
 
 ASKED_MAX: Final = 1_000  # ranges or entities of one request
 REPAIR_BYTES: Final = 262_144  # of one request, about
-COPY_BYTES_MAX: Final = 8 << 20  # a message holds twice as much
+ANSWER_BYTES: Final = 8 << 20  # further copies wait for the next comparison
+OLD_COPIES_BYTES_MAX: Final = 15 << 20  # 0.8.0 takes no pieces, and no message over 16 MiB
 TRIES: Final = 20
 WAIT_S: Final = 0.1
 
@@ -87,6 +90,7 @@ class Comparing:
             partition. A repair would mix the two histories.
         unrefilled: Returns the key-spaces of a partition in which we lack withheld changes. A join
             would bring back what those have removed.
+        level: Of the session.
     """
 
     def __init__(
@@ -95,11 +99,14 @@ class Comparing:
         on_repaired: Callable[[Entity], None],
         is_forked: Callable[[int], bool],
         unrefilled: Callable[[int], Collection[str]],
+        level: int,
     ) -> None:
         self._store = store
         self._on_repaired = on_repaired
         self._is_forked = is_forked
         self._unrefilled = unrefilled
+        has_pieces = level >= LARGE_TRANSFERS.level
+        self._copies_bytes_max = math.inf if has_pieces else OLD_COPIES_BYTES_MAX
         self._inventory = Inventory()  # of the partition that a peer asks about
 
     def compare(self, partitions: Sequence[int]) -> Steps[Verdict]:
@@ -136,8 +143,12 @@ class Comparing:
         if request["suspects"]:
             answer["vector"] = positions(state.vector)
             answer["suspects"] = pack(hashes(state, unpack(request["suspects"])).values())
+        size_bytes = 0
         for repair in request["repairs"]:
-            answer["copies"].append(self._exchange(state, repair))
+            room_bytes = self._copies_bytes_max - size_bytes
+            copy = self._exchange(state, repair, room_bytes) if size_bytes < ANSWER_BYTES else None
+            size_bytes += 0 if copy is None else copy_bytes(copy)
+            answer["copies"].append(copy)
             yield 0.0
         return answer | {"is_held": True}
 
@@ -163,10 +174,11 @@ class Comparing:
                     verdict.unsettled += 1
                     continue
                 copy = copy_record(find(state, [key]).get(key))
-                if copy_bytes(copy) > COPY_BYTES_MAX or self._has_gaps(state, copy):
+                own_bytes = copy_bytes(copy)
+                if own_bytes > self._copies_bytes_max or self._has_gaps(state, copy):
                     verdict.unsettled += 1
                     continue
-                size_bytes += 100 + copy_bytes(copy)
+                size_bytes += 100 + own_bytes
                 repairs.append({"key": pack([key]), "sum": pack([theirs]), "copy": copy})
             answer = yield _request(state.partition, repairs=repairs)
             if len(answer["copies"]) != len(repairs):
@@ -183,7 +195,7 @@ class Comparing:
                 found = joined.entity.entity_id, joined.cause, joined.undecided
                 verdict.findings.append(Finding(state.partition, *found))
 
-    def _exchange(self, state: PartitionState, repair: Record) -> Record | None:
+    def _exchange(self, state: PartitionState, repair: Record, room_bytes: float) -> Record | None:
         """Join a peer's copy with ours; return what ours was, None if it is not what was asked."""
         key, expected = (int.from_bytes(repair[name], "little") for name in ("key", "sum"))
         if hashes(state, [key])[key] != expected:
@@ -192,7 +204,7 @@ class Comparing:
         if self._has_gaps(state, ours) or self._has_gaps(state, repair["copy"]):
             return None
         joined = join_copies(key, ours, repair["copy"]).entity
-        if copy_bytes(ours) > COPY_BYTES_MAX or state.is_resident(joined):
+        if copy_bytes(ours) > room_bytes or state.is_resident(joined):
             return None
         self._on_repaired(state.replace(joined))
         return ours

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from schemas.errors import MalformedMessageError
-from schemas.registry import Record
+from schemas.registry import Record, encode_bare
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.entity_records import entity_record, load_entity
 from streams.state.crdt.field_types import CausalField, Register
@@ -42,13 +42,8 @@ def copy_record(entity: Entity | None) -> Record:
 
 
 def copy_bytes(copy: Record) -> int:
-    """Return about how large a copy is."""
-    entity = copy["entity"]
-    if entity is None:
-        return 0
-    texts = [entity["document"], *(base["document"] for base in entity["bases"])]
-    slots = sum(len(field["slots"]) for field in entity["merged"])
-    return sum(len(text or "") for text in texts) + 64 * (slots + len(entity["fields"]) + 2)
+    """Return the size of a copy in a message."""
+    return len(encode_bare("VerifyCopy", copy))
 
 
 def join_copies(key: int, ours: Record, theirs: Record) -> Joined:

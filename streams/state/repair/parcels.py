@@ -12,6 +12,8 @@ the parcel's first bucket   its writer  an unapplied amendment, as `PackedPrevie
 the parcel's first bucket   empty       a chunk of entities, as `SnapshotBucket`
 ==========================  ==========  ===========================================================
 
+A chunk that is too large for a unit takes one for each of its `pieces`.
+
 A `refill` uses the same messages, but needs no offer, and each of its orders stands alone.
 """
 

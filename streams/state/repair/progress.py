@@ -44,6 +44,7 @@ class Cause(enum.Enum):
     LACKING = enum.auto()
     OVERWRITTEN = enum.auto()
     POSTPONED = enum.auto()
+    TOO_LARGE = enum.auto()
 
 
 class Blocked(NamedTuple):
@@ -70,6 +71,8 @@ class Blocked(NamedTuple):
             return f"{start} may have lost writes of {', '.join(self.regions)} to restricted ones"
         if self.cause is Cause.POSTPONED:
             return f"{start} is itself waiting for some changes"
+        if self.cause is Cause.TOO_LARGE:
+            return f"{start} runs 0.8.0, which cannot take an entity of this size"
         return f"{start} lacks or withholds changes to {', '.join(self.key_spaces)}"
 
     @property
@@ -81,4 +84,6 @@ class Blocked(NamedTuple):
             return f"if that lasts, see `dwcp status` in {' and '.join(self.regions)}"
         if self.cause is Cause.POSTPONED:
             return f"if that lasts, see `dwcp status` in {self.peer}"
+        if self.cause is Cause.TOO_LARGE:
+            return f"upgrade {self.peer}"
         return f"link with {' and '.join(self.regions)}"

@@ -19,6 +19,7 @@ from streams.state.repair.refill import Delivery
 from streams.state.repair.rulebook import Terms
 from streams.state.repair.share import Share
 from streams.state.repair.transfer import StateTransfers
+from streams.state.snapshots.pieces import Pieces, is_piece
 from streams.state.snapshots.previews import PreviewKey
 from transport.hde.blob import decode_blob
 from transport.session.control import BUCKET_UNIT_BYTES_MAX
@@ -75,6 +76,7 @@ class StateTaker:
         self._ask = ask
         self._transfers: dict[int, _Transfer] = {}
         self._refill: _Arrival | None = None  # no other unit comes between those of a parcel
+        self._pieces = Pieces()
         self._units: asyncio.Queue[tuple[bytes, float]] = asyncio.Queue()
 
     def on_unit(self, unit: bytes) -> None:
@@ -106,6 +108,10 @@ class StateTaker:
             content = unit["body"] and decode_blob(unit["body"], BUCKET_UNIT_BYTES_MAX).content
             if unit["bucket"] == OFFER:
                 return self._on_offer(unit["partition"], unit["origin"], unit["start"], content)
+            if is_piece(content) and (content := self._pieces.add(content)) is None:
+                if self._refill is None:
+                    self._transfers[unit["partition"]].progress.encoded_bytes += len(encoded)
+                return None
             if self._collect_refill(unit, content):
                 return None
             transfer = self._transfers[unit["partition"]]

@@ -65,6 +65,9 @@ class StateTransfers:
         rulebook: Returns what is known of residency now.
         store_rules: Makes that durable, with further gaps by origin.
         is_current: Tells whether we have caught up with a peer's log in a partition.
+
+    Attributes:
+        too_large_s: By peer and partition, when an entity last was too large for a peer of 0.8.0.
     """
 
     def __init__(
@@ -79,6 +82,7 @@ class StateTransfers:
         self.rulebook = rulebook
         self.store_rules = store_rules
         self.private_writes = PrivateWrites()
+        self.too_large_s: dict[tuple[str, int], float] = {}
         self._restart = restart
         self._is_current = is_current
         self._must_restart = False

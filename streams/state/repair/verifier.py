@@ -23,7 +23,9 @@ from streams.security.io.lease import Confirm
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.store import StateStore
 from streams.state.partitions.view import StateView
+from streams.state.repair.carriers import ANSWER, EMPTY, REQUEST, carried, carriers
 from streams.state.repair.comparing import Comparing, Steps
+from streams.state.snapshots.pieces import Pieces
 from transport.frame import FrameType
 from transport.session.inbound import InboundSession
 
@@ -112,6 +114,14 @@ class Asking:
         return found
 
     async def _ask(self, request: Record) -> Record:
+        for carrier in carriers(REQUEST, request, self._session.level):
+            received = await self._send(carrier)
+        pieces = Pieces()
+        while (answer := carried(ANSWER, received, pieces)) is None:
+            received = await self._send(EMPTY[REQUEST])
+        return answer
+
+    async def _send(self, request: Record) -> Record:
         await self._confirm()
         self._session.send_long(FrameType.VERIFY, request)
         self._flush()
@@ -156,7 +166,8 @@ class Verifier:
         begun: Callable[[Asking], None],
     ) -> None:
         """Compare within a session that takes a log in; `begun` is told who takes the answers."""
-        asking = Asking(self._comparing(session.peer_region), session, flush, self._lease.guard())
+        comparing = self._comparing(session.peer_region, session.level)
+        asking = Asking(comparing, session, flush, self._lease.guard())
         begun(asking)
         self._asking.add(asking)
         try:
@@ -165,14 +176,24 @@ class Verifier:
             self._asking.remove(asking)
 
     async def serve(
-        self, peer: str, requests: "asyncio.Queue[Record]", answer: Callable[[Record], None]
+        self,
+        peer: str,
+        level: int,
+        requests: "asyncio.Queue[Record]",
+        answer: Callable[[Record], None],
     ) -> None:
         """Answer what a peer asks within a session that ships our log."""
-        comparing, confirm = self._comparing(peer), self._lease.guard()
+        comparing, confirm = self._comparing(peer, level), self._lease.guard()
         while True:
-            reply = await _run(comparing.answer(await requests.get()), None)
-            await confirm()
-            answer(reply)
+            pieces = Pieces()
+            while (request := carried(REQUEST, await requests.get(), pieces)) is None:
+                answer(EMPTY[ANSWER])
+            reply = await _run(comparing.answer(request), None)
+            for number, carrier in enumerate(carriers(ANSWER, reply, level)):
+                if number:
+                    await requests.get()
+                await confirm()
+                answer(carrier)
 
     def hurry(self, peer: str) -> None:
         """Compare with a peer at once: it holds other state."""
@@ -196,11 +217,11 @@ class Verifier:
     def _asks(self, peer: str) -> bool:
         return self._view.region < peer
 
-    def _comparing(self, peer: str) -> Comparing:
+    def _comparing(self, peer: str, level: int) -> Comparing:
         is_shared = self._membership.is_replicated
         store = self._view.store if is_shared else StateStore(self._view.region, 0, {})
         is_forked = partial(self._must_not_compare, peer)
-        return Comparing(store, self._on_repaired, is_forked, self._unrefilled)
+        return Comparing(store, self._on_repaired, is_forked, self._unrefilled, level)
 
     def _on_repaired(self, entity: Entity) -> None:
         self.repaired += 1

@@ -25,6 +25,9 @@ Buckets may be newer than the manifest, so each has its own version vector.
 A crash may leave a bucket half written: then the newest one that is whole counts. No chunk may
 therefore be written over before all others are durable: several chunks get numbers that do not
 stand in the topic yet, and the old ones are deleted after the new ones are written.
+
+A chunk that the topic refuses for its size stands under several numbers, in `pieces`. It counts
+once all of them are there.
 """
 
 import itertools
@@ -43,6 +46,7 @@ from streams.state.crdt.field_types import CausalField
 from streams.state.crdt.outcomes import UnseenBeyond
 from streams.state.crdt.packing import pack_plain, unpack_plain
 from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
+from streams.state.snapshots.pieces import Pieces, is_piece
 from streams.state.snapshots.previews import StoredPreviews
 from streams.state.snapshots.receipts import PAGE_PREFIX
 
@@ -223,6 +227,7 @@ class SnapshotReader:
     Attributes:
         replica_offset: Where to replay the replica topic from; 0 without a manifest.
         standing: Numbers of the chunks standing in the topic, by bucket.
+        in_pieces: The buckets of which pieces stand there.
         logs: Ids of the topics that the offsets mean; empty when nobody wrote them yet.
         origins: Ids of other regions' logs, by region; empty where an operator accepts any.
         trouble: What stands in the way, by `reason` and `text`; empty when nothing does.
@@ -244,6 +249,7 @@ class SnapshotReader:
         self.receipt_pages: dict[bytes, bytes] = {}
         self.previews = StoredPreviews()
         self.standing: dict[int, set[int]] = {}
+        self.in_pieces: set[int] = set()
 
     def feed(self, key: bytes, value: bytes | None, headers: Headers = ()) -> None:
         """Take one record; later ones of the same key replace earlier ones."""
@@ -299,9 +305,20 @@ class SnapshotReader:
         replaced = manifest["replaced"]
         self.previews.forget(replaced)
         for bucket in sorted({bucket for bucket, _ in self._chunks}):
-            numbers = sorted(number for other, number in self._chunks if other == bucket)
-            chunks = [decode_event(self._chunks.pop((bucket, n)))[1] for n in numbers]
+            chunks = [decode_event(value)[1] for value in self._take_chunks(bucket)]
             yield self._load(bucket, _newest_whole(chunks), replaced)
+
+    def _take_chunks(self, bucket: int) -> Iterator[bytes]:
+        """Yield a bucket's encoded chunks, but none of which a piece is missing."""
+        pieces = Pieces()
+        for number in sorted(number for other, number in self._chunks if other == bucket):
+            value = self._chunks.pop((bucket, number))
+            if not is_piece(value):
+                yield value
+                continue
+            self.in_pieces.add(bucket)
+            if (whole := pieces.add(value)) is not None:
+                yield whole
 
     def _load(self, bucket: int, chunks: list[Record], replaced: list[str]) -> int:
         entity_count = sum(load_chunk(self._state, chunk) for chunk in chunks)

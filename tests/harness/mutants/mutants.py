@@ -46,7 +46,7 @@ _APPENDING: Final = "streams.state.gossip.receiving.replica_writer:ReplicaWriter
 # bear that too, and its bugs show only without the transaction.
 _TORN_BUCKETS: Final = Mutant(
     "each chunk has a transaction of its own",
-    f"{_SNAPSHOTS}._write_buckets",
+    f"{_SNAPSHOTS}._replace",
     "await self._append(previews + records)",
     "for record in previews + records: await self._append([record])",
 )

@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from schemas.changes import StateChange
+from schemas.levels import OWN_LEVEL
 from schemas.registry import decode_bare, encode_bare
 from streams.state.crdt.entity import FINGERPRINT_MASK, Entity
 from streams.state.crdt.outcomes import Position
@@ -38,7 +39,9 @@ class Region:
         self.name = name
         self.state = PartitionState(0, 1)
         self.store = StateStore(name, 1, {0: self.state})
-        self.comparing = Comparing(self.store, lambda _: None, lambda _: False, lambda _: ())
+        self.comparing = Comparing(
+            self.store, lambda _: None, lambda _: False, lambda _: (), OWN_LEVEL
+        )
         self._logs = logs
 
     def deliver(self, dice: Random) -> bool:

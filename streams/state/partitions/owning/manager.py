@@ -56,6 +56,7 @@ from streams.state.partitions.owning.preloads import Preloads
 from streams.state.partitions.view import StateView
 from streams.state.records.dead_letter_writer import DeadLetterWriter
 from streams.state.records.schema_ids import SchemaIds
+from streams.state.snapshots.store import RequireLevel
 from streams.topics import SNAPSHOTS, STATE
 
 log = structlog.get_logger(__name__)
@@ -84,6 +85,7 @@ class StateSettings:
     region: str
     partition_count: int
     neighbour_vectors: Callable[[int], list[Vector]]
+    require_level: RequireLevel
     merges: Merges = field(default_factory=dict)
     encryption: Encryption | None = None
     schema_ids: SchemaIds | None = None
@@ -164,7 +166,14 @@ class PartitionManager:
         id_prefix = shared_id_prefix(settings.region)
         transactions = SharedTransactions(log_, STATE, settings.partition_count, id_prefix)
         self.context = PartitionContext(
-            log_, log_ends, transactions, self.view, letters, settings.schema_ids, keys
+            log_,
+            log_ends,
+            transactions,
+            self.view,
+            letters,
+            settings.schema_ids,
+            keys,
+            settings.require_level,
         )
         self.announced: frozenset[int] = frozenset()
         self.troubles: dict[int, DwcpError] = {}

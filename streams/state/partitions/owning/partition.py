@@ -102,7 +102,9 @@ class OwnedPartition:
         self._catch_ups: set[asyncio.Task[None]] = set()
 
         self._lifecycle = lifecycle = Lifecycle(number, on_lost)
-        self._snapshots = snapshots = SnapshotStore(self._region, state, context.log, writer)
+        self._snapshots = snapshots = SnapshotStore(
+            self._region, state, context.log, writer, context.require_level
+        )
         self._core = core = PartitionCore(context, state, lifecycle, snapshots, writer)
         self.last_records = snapshots.last_records
         self.receipts = snapshots.receipts
@@ -378,6 +380,11 @@ class OwnedPartition:
     def has_unsaved_merges(self) -> bool:
         """Whether state from a peer is neither in the snapshot nor in the logs."""
         return self._snapshots.has_unsaved_merges
+
+    @property
+    def has_pieces(self) -> bool:
+        """Whether its snapshot has `pieces`, which 0.8.0 cannot load."""
+        return bool(self._snapshots.in_pieces)
 
     async def snapshot(self, max_delay_s: float = 0.0) -> int:
         """Write what changed since the last snapshot, and return the number of records written.
