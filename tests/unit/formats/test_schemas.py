@@ -386,6 +386,7 @@ GOLDEN_RECORDS: dict[str, Record] = {
         "replica_offset": 6,
         "origins": [{"region": "eu-west", "offset": 5}, {"region": "us-east", "offset": 9}],
     },
+    "SnapshotPiece.1": {"checksum": b"\x01\x02", "piece": 1, "piece_count": 3, "content": b"abc"},
     "LinkSample.1": {
         "region": "eu-west",
         "node": "eu-west-1",
