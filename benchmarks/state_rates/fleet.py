@@ -96,6 +96,18 @@ class Fleet:
         self.change_count += len(vms)
         return [Message(vm.encode(), orjson.dumps({"entity": vm, "ttl_s": ttl_s})) for vm in vms]
 
+    def jobs(self, vms: Iterable[str]) -> list[Message]:
+        """Create and delete one entity with a new id for each VM."""
+        changes = []
+        for _ in vms:
+            job = f"jobs/{uuid(self._dice)}"
+            changes += [
+                {"entity": job, "type": "job", "document": {"state": "running"}},
+                {"entity": job, "document": None},
+            ]
+        self.change_count += len(changes)
+        return [Message(change["entity"].encode(), orjson.dumps(change)) for change in changes]
+
     def move(self, vm: str) -> str:
         """Draw a VM's next numbers, and return its document."""
         self.change_count += 1

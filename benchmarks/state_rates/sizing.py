@@ -1,8 +1,8 @@
 """What a linked region needs for a fleet: its nodes' memory and CPU, and its Kafka's disk.
 
 The regions idle first. Then every VM gets a document, a patched field with a counter, and a
-lifetime, in turn; with `--shapes put` only the document. Memory and disk are read one snapshot
-interval after the writes.
+lifetime, in turn; with `--shapes put` only the document. At last, as many other entities are
+created and deleted. Memory and disk are read one snapshot interval after the writes.
 """
 
 import asyncio
@@ -34,6 +34,7 @@ class Stage(enum.StrEnum):
     DOCUMENT = "a document"
     COUNTER = "and a patch with a counter"
     LIFETIME = "and a lifetime"
+    TOMBSTONE = "a deleted job, counted alone"
 
 
 class Row(NamedTuple):
@@ -62,11 +63,13 @@ async def run(
 ) -> dict[str, Any]:
     """Measure, print and return the report."""
     fleet = Fleet(fleet_size, ORIGIN, partition_count)
-    stages = [*Stage] if has_patches else [Stage.DOCUMENT]
+    stages = [Stage.DOCUMENT, Stage.COUNTER, Stage.LIFETIME] if has_patches else [Stage.DOCUMENT]
     async with two_regions(node_count, partition_count, None) as regions:
         idle_mb = await _idle_mb_per_day(regions.origin)
         empty_mib = _peaks_mib(regions)
         rows = [await _measure(regions, fleet, stage, empty_mib) for stage in stages]
+        last = await _measure(regions, fleet, Stage.TOMBSTONE, _peaks_mib(regions))
+        rows.append(last._replace(empty_mib=rows[0].empty_mib))
         wrong = await asyncio.to_thread(regions.wrong_counts, fleet)
     console.print(_table(rows, fleet_size, partition_count))
     console.print(f"an idle region writes {sum(idle_mb.values())} MB a day: {_listed(idle_mb)}")
@@ -116,6 +119,8 @@ def _messages(fleet: Fleet, stage: Stage, vms: Sequence[str]) -> list[Message]:
             return fleet.messages(Shape.PATCH, vms)
         case Stage.LIFETIME:
             return fleet.heartbeats(vms, DAY_S)
+        case Stage.TOMBSTONE:
+            return fleet.jobs(vms)
 
 
 def _peaks_mib(regions: Regions) -> list[list[float]]:

@@ -43,6 +43,7 @@ from connectors.kafka.admin.groups import KafkaGroups
 from connectors.kafka.admin.quotas import quotas, set_quota
 from connectors.kafka.admin.reassignment import ReplicaLayout
 from connectors.kafka.admin.records import delete_records
+from connectors.kafka.admin.replication_factor import await_brokers, usual_replication_factor
 from connectors.kafka.admin.topic_settings import (
     alter_settings,
     describe_settings,
@@ -512,7 +513,12 @@ class KafkaLog:
     async def usual_replication_factor(self, topic: str) -> int:
         """Return how many copies new topics should have: as many as `topic`, once that is there."""
         with mapped("count brokers"):
-            return await admin.usual_replication_factor(self._cluster, topic)
+            return await usual_replication_factor(self._cluster, topic)
+
+    async def await_brokers(self, topic: str) -> None:
+        """Wait until `topic` exists, or can get its usual factor; raises `ConfigError` at last."""
+        with mapped("count brokers"):
+            await await_brokers(self._cluster, topic)
 
     async def replica_layout(self, topics: Collection[str]) -> ReplicaLayout:
         """Return the brokers that are up, and those of each partition of these topics."""

@@ -174,6 +174,7 @@ def _node_table(node: dict[str, Any]) -> Table:
     for name in (
         "partitions",
         "entities",
+        "tombstones",
         "changes applied",
         "dead letters",
         "lag",
@@ -184,6 +185,7 @@ def _node_table(node: dict[str, Any]) -> Table:
     table.add_row(
         number_ranges(node["ownership"]["holds"]),
         f"{node['entities']:,}",
+        f"{node['tombstones']:,}" if "tombstones" in node else "?",  # 0.8.0 does not tell
         f"{sum(node['changes_folded'].values()):,}",
         f"{sum(node['deadletters'].values()):,}",
         f"{sum(node['lag'].values()):,}",

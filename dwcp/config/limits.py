@@ -311,6 +311,10 @@ _PLACES: Final = {
         "streams.web.server.admission:WAITING_MAX",
         "unauthenticated connections; the oldest is closed",
     ),
+    "kafka.brokers_wait_s": (
+        "connectors.kafka.admin.replication_factor:BROKERS_WAIT_S",
+        "wait of a first start for the brokers of its replicas; the node ends",
+    ),
     "http.services": ("dwcp.config.access:SERVICES_MAX", "entries of `web.services`"),
     "file.settings_bytes": (
         "dwcp.inputs.files:SETTINGS_BYTES_MAX",

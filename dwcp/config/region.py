@@ -134,7 +134,8 @@ class StateConfig(Section):
         None,
         ge=1,
         le=15,
-        description="replication factor of new topics; null: 3, or the broker count if lower",
+        description="replication factor of new topics; null: 3, unless both the broker count and "
+        "the factor of Kafka's transaction log are lower",
     )
     retention_hours: int = Field(
         168,

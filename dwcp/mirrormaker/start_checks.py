@@ -4,21 +4,17 @@ Kafka creates its topics for groups and transactions when a client first looks f
 So the doctor cannot try one out, and goes by the brokers' settings. All coroutines raise LogError.
 """
 
-import contextlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from aiokafka import errors
-from aiokafka.admin.config_resource import ConfigResourceType
-
 from connectors.kafka.admin.own_topics import weaknesses
+from connectors.kafka.admin.replication_factor import broker_numbers
 from connectors.kafka.admin.topics import create_each
 from connectors.kafka.cluster import Cluster, TopicMetadata
 from connectors.kafka.errors import mapped
 from connectors.kafka.log import KafkaLog
 from connectors.kafka.protocol.capabilities import Api
-from connectors.kafka.protocol.requests import DescribeConfigs
 from connectors.log import TopicDescription, TopicSpec
 from dwcp.config.compliance import check_kafka
 from dwcp.config.group import GroupConfig
@@ -164,17 +160,6 @@ async def check_creation(cluster: Cluster, specs: Sequence[TopicSpec]) -> list[s
 
 
 async def _brokers(cluster: Cluster, names: Sequence[str]) -> Brokers:
-    """Ask one broker for its settings; it tells nobody else's."""
-    broker_id, address = min(cluster.brokers.items())
-    resources = [(ConfigResourceType.BROKER, str(broker_id), names)]
-    settings = {}
-    with contextlib.suppress(errors.UnsupportedVersionError):
-        request = DescribeConfigs(resources=resources, with_synonyms=False)
-        *_, entries = (await cluster.ask(address, request)).resources[0]
-        settings = {
-            name: int(value)
-            for name, value, *_ in entries
-            if name in names and (value or "").isdecimal()
-        }
+    settings = await broker_numbers(cluster, names)
     _, newest_fetch = (await cluster.versions())[Api.Fetch]
     return Brokers(len(cluster.brokers), settings, newest_fetch >= _CAPPING_FETCH)

@@ -22,8 +22,8 @@ class MemoryUse(TypedDict):
     error: str
 
 
-def memory_problems(memory: MemoryUse) -> Iterator[Problem]:
-    """Say that the budget is nearly used up, or unknown."""
+def memory_problems(memory: MemoryUse, details: str = "") -> Iterator[Problem]:
+    """Say that the budget is nearly used up, or unknown. `details` follow the figures."""
     used_bytes, budget_bytes = memory["used_bytes"], memory["budget_bytes"]
     if memory["error"]:
         yield Problem("memory", ProblemKind.MEMORY_UNKNOWN, Severity.DEGRADED, memory["error"])
@@ -34,7 +34,7 @@ def memory_problems(memory: MemoryUse) -> Iterator[Problem]:
         remedy = (
             "raise it or add nodes, and then restart this node: it keeps memory that it has used"
         )
-        yield Problem("memory", ProblemKind.MEMORY_HIGH, Severity.DEGRADED, cause, remedy)
+        yield Problem("memory", ProblemKind.MEMORY_HIGH, Severity.DEGRADED, cause + details, remedy)
 
 
 def memory_json(budget_mib: int | None, root: Path = Path("/")) -> MemoryUse:

@@ -181,8 +181,10 @@ class RegionNode:
     def _all_problems(self, reported: Iterable[Problem], memory: MemoryUse) -> list[Problem]:
         """Add the node's own problems to those of the modules that are on."""
         enabled = modules_on(self._config)
-        problems = [*self._reporters.collect(NODE, self._own_problems()), *memory_problems(memory)]
-        if share := self._state_share():
+        share = self._state_share()
+        problems = [*self._reporters.collect(NODE, self._own_problems())]
+        problems += memory_problems(memory, share.tombstones_text if share else "")
+        if share:
             self._memory_estimate.observe(memory["used_bytes"], share.entity_count)
             problems += self._memory_estimate.problems(memory, share)
         problems += (problem for problem in reported if enabled.get(problem.module, True))

@@ -14,6 +14,7 @@ def idle_status() -> dict[str, Any]:
         "vector": {},
         "fingerprint": f"{0:016x}",
         "entities": 0,
+        "tombstones": 0,
         "partitions": [],
         "ownership": {"assigned": [], "holds": [], "in_pieces": [], "owners": {}, "troubles": {}},
         "changes_folded": {},

@@ -86,6 +86,9 @@ class StatusCollector(Collector):
             "dwcp_entities", "Entities, excluding deleted ones", status["entities"]
         )
         yield GaugeMetricFamily(
+            "dwcp_tombstones", "Deleted and expired entities in memory", status["tombstones"]
+        )
+        yield GaugeMetricFamily(
             "dwcp_uptime_seconds", "Time since the node started", status["uptime_s"]
         )
         zeros = _expected_labels(status)

@@ -61,6 +61,22 @@ async def test_the_warning_begins_with_growth_and_ends_with_a_third_node(east):
     assert await verdicts(east) == [("ok",)] * 4
 
 
+async def test_deleted_entities_are_counted_and_named(east):
+    await east.start()
+    east.launch()
+    await east.settled()
+    await fill(east)
+    async with east.client() as dwcp:
+        await dwcp.write([{"entity": f"vm-{n}", "document": None} for n in range(230)])
+    assert await verdicts(east) == [("ok", "memory_tight")] * 2
+
+    statuses = [await node.read("/status") for node in east.nodes]
+    assert [sum(one[key] for one in statuses) for key in ("entities", "tombstones")] == [10, 230]
+    for status in statuses:
+        count, total = status["tombstones"], status["tombstones"] + status["entities"]
+        assert f"{count} of its {total} entities are deleted" in status["problems"][0]["cause"]
+
+
 @pytest.mark.long
 async def test_a_node_that_has_given_partitions_away_only_needs_its_restart(east):
     await east.start()

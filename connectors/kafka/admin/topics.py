@@ -180,15 +180,6 @@ async def grow_topic(cluster: Cluster, topic: str, partition_count: int) -> None
             await asyncio.sleep(POLL_S)
 
 
-async def usual_replication_factor(cluster: Cluster, topic: str) -> int:
-    """Return the copies of a topic; where it is missing, 3, or one for each broker that is up.
-
-    Asking the topic first keeps the answer the same while a broker is away.
-    """
-    metadata = (await cluster.refresh([topic]))[topic]
-    return min(COPIES, len(cluster.brokers)) if metadata.error_code else metadata.replication_factor
-
-
 async def replica_layout(cluster: Cluster, names: Collection[str]) -> ReplicaLayout:
     """Return where topics are; one that is missing, or hidden from us, is left out."""
     metadata = await cluster.refresh(names)

@@ -22,12 +22,24 @@ class StateShare(NamedTuple):
         entity_count: In its memory, deleted and expired ones too.
         held_count: The partitions that it holds, of `partition_count`.
         node_count: The region's nodes that take partitions.
+        tombstone_count: The deleted and expired ones of `entity_count`.
     """
 
     entity_count: int
     held_count: int
     partition_count: int
     node_count: int
+    tombstone_count: int = 0
+
+    @property
+    def tombstones_text(self) -> str:
+        """What a cause about memory adds, since no list shows these entities."""
+        if not self.tombstone_count:
+            return ""
+        return (
+            f"; {self.tombstone_count:,} of its {self.entity_count:,} entities are deleted or "
+            "expired, and stay for two weeks"
+        )
 
     @property
     def count_after_loss(self) -> int:
@@ -70,7 +82,7 @@ class MemoryEstimate:
             cause = (
                 f"if another node stops, this one may hold {share.count_after_loss} partitions "
                 f"instead of {share.held_count}, and need about {needed_bytes >> 20:,} of "
-                f"{budget_bytes >> 20:,} MiB ({memory['source']})"
+                f"{budget_bytes >> 20:,} MiB ({memory['source']}){share.tombstones_text}"
             )
             enough_mib = math.ceil(needed_bytes / HIGH_SHARE) >> 20
             remedy = f"add nodes before you stop any, or raise it above {enough_mib + 1:,} MiB"

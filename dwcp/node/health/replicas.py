@@ -1,6 +1,6 @@
 """The warnings of topics that have too few replicas. Pure.
 
-A first start gives each topic one replica for each broker that is up then, and at most three.
+A cluster may have grown since the first start, or have hidden its size from it.
 """
 
 from collections import defaultdict

@@ -195,6 +195,7 @@ class StateModule(Module):
             held_count=len(store.partitions),
             partition_count=store.partition_count,
             node_count=len(self._nodes().get(STATE, ())),
+            tombstone_count=store.tombstone_count,
         )
 
     def status(self) -> Json:
@@ -202,6 +203,7 @@ class StateModule(Module):
         view, context, held = self.view, self.partitions.context, [*self.view.store.partitions]
         return {
             **digest_json(view.store.digest()),
+            "tombstones": view.store.tombstone_count,
             "ownership": self._ownership_json(),
             "changes_folded": dict(context.changes),
             "changes_superseded": dict(context.superseded),

@@ -142,6 +142,11 @@ class StateStore:
         for partition in self.partitions if partitions is None else partitions:
             yield from self.partitions[partition].entities.values()
 
+    @property
+    def tombstone_count(self) -> int:
+        """The deleted and expired entities that are still in memory."""
+        return sum(len(state.entities) - state.visible_count for state in self.partitions.values())
+
     def digest(self) -> Digest:
         """Return what we hold, to compare with a peer's."""
         return Digest(

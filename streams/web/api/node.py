@@ -1,7 +1,7 @@
 """The operations that every node has about itself."""
 
 import json
-from typing import Annotated, Final
+from typing import Annotated, Final, NotRequired
 
 from pydantic import WithJsonSchema
 from typing_extensions import TypedDict
@@ -53,6 +53,8 @@ class Status(Readiness, Verdict):
     uptime_s: float
     modules: dict[str, ModuleHealth]
     entities: int
+    tombstones: NotRequired[int]
+    """Deleted and expired entities, which stay in memory for two weeks; 0.8.0 leaves it out"""
     staleness_s: dict[str, float]
     """By region; one whose staleness is unknown is left out"""
 

@@ -5,6 +5,7 @@ import os
 import shlex
 
 import pytest
+from structlog.testing import capture_logs
 
 from connectors.embedded.java import find_java
 from connectors.embedded.launch import fetched_jars
@@ -90,11 +91,21 @@ async def test_kafkas_own_tools_take_the_command_that_adds_replicas(kafka, tmp_p
         await until(is_safe, 30, "three replicas, of which a write needs two")
 
 
-async def test_topics_keep_three_copies_also_while_a_broker_is_away(kafka):
+def is_waiting(logs):
+    return any(entry["event"] == "kafka.brokers_awaited" for entry in logs)
+
+
+async def test_topics_get_and_keep_three_copies_also_while_a_broker_is_away(kafka):
     config = RegionConfig.model_validate({"region": "eu", "link": {"plain": True}})
     names = [spec.name for spec in topic_specs(TopicSettings())]
     async with KafkaLog({"bootstrap_servers": kafka.bootstrap}) as log:
-        assert await prepare_topics(config, log, names) == 3
+        await on_server_loop(kafka.brokers[2].stop())
+        with capture_logs() as logs:
+            first_start = asyncio.ensure_future(prepare_topics(config, log, names))
+            await until(lambda: first_start.done() or is_waiting(logs), 60, "the wait")
+        assert {*names}.isdisjoint(await log.list_topics())
+        await on_server_loop(kafka.brokers[2].start())
+        assert await first_start == 3
 
         await on_server_loop(kafka.brokers[2].stop())
         assert await prepare_topics(config, log, names) == 3

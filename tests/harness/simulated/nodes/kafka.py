@@ -284,6 +284,9 @@ class Client(_Remote):
     async def usual_replication_factor(self, _topic):
         return 1
 
+    async def await_brokers(self, _topic):
+        pass
+
     async def replica_layout(self, topics):
         describe = self.connection.kafka.replica_layout
         return await self.connection.request("replica_layout", describe, topics)
