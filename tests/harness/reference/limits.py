@@ -12,7 +12,7 @@ _AREAS = {
     "Moves": ("move",),
     "Files": ("file",),
     "Links": ("link", "listener", "session", "flow", "frame", "hde"),
-    "Writes to Kafka": ("append", "deadletter", "baselines"),
+    "Writes to Kafka": ("append", "deadletter", "baselines", "kafka"),
 }
 _UNITS = {"s": "s", "ms": "ms", "chars": "characters"}
 _BINARY_UNITS = {"GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10}
