@@ -27,7 +27,7 @@ class RegionEntry(BaseModel):
         is_replicated: Its `state.replicated`.
         key_spaces: Its residency rules; likewise `topics` and `clear_text`.
         encrypted: Those of `clear_text` that its own files name. Other regions treat them as
-            encrypted too. A node of 0.8.0 drops it.
+            encrypted too. None in an entry of 0.8.0, whose files name all of `clear_text`.
         merge_rules: Those that its group asks for; 0 until that has formed. Only 0.8.0 reads it.
         notes_reviews: Its log says how far it is reviewed. An old stored entry may deny that.
         gaps_until_ms: By key-space, the append time up to which records that it forwards may have
@@ -45,12 +45,17 @@ class RegionEntry(BaseModel):
     key_spaces: Mapping[str, tuple[str, ...]] = {}
     topics: Mapping[str, tuple[str, ...]] = {}
     clear_text: tuple[str, ...] = ()
-    encrypted: tuple[str, ...] = ()
+    encrypted: tuple[str, ...] | None = None
     merge_rules: int = 0
     notes_reviews: bool = False
     gaps_until_ms: Mapping[str, int] = {}
     erases: bool = False
     level: int = UNANNOUNCED_LEVEL
+
+    @property
+    def own_encrypted(self) -> tuple[str, ...]:
+        """The key-spaces that its own files encrypt."""
+        return self.clear_text if self.encrypted is None else self.encrypted
 
     @property
     def restrictions(self) -> Restrictions:

@@ -183,7 +183,7 @@ class Membership:
         gone = {self.region, *self.with_standing(Standing.LEFT, Standing.EVICTED)}
         entries = self.directory.entries
         sharing = (entries[name] for name in entries.keys() - gone if entries[name].is_replicated)
-        return frozenset(key_space for entry in sharing for key_space in entry.encrypted)
+        return frozenset(key_space for entry in sharing for key_space in entry.own_encrypted)
 
     def held_refusal(self, content: Content, target: str, writers: Collection[str] = ()) -> str:
         """Return why content that any region may have written must not go to one; empty if it may.

@@ -13,6 +13,7 @@ from dwcp.client.http import NodeAccess
 from dwcp.config.encryption import EncryptionConfig
 from schemas.errors import InvalidChangeError
 from streams import topics
+from streams.federation.directory import RegionEntry
 from streams.state.admin.operators import dead_letters, replay_letter
 from tests.harness.simulated.nodes.seams import Timers
 from tests.harness.web_node import ON, encrypted, one_region, put, web_world
@@ -104,6 +105,7 @@ async def test_a_region_without_the_key_keeps_what_another_encrypts(tmp_path):
 
         status, answer = await west.node.post("/state", put("patients/1", ANN))
         await west.produce(put("patients/2", ANN))
+        await west.restart()
         await west.produce(put("vm/1", {"n": 1}))
         await asyncio.sleep(10)
 
@@ -111,12 +113,20 @@ async def test_a_region_without_the_key_keeps_what_another_encrypts(tmp_path):
         assert await EncryptedKeySpaces(west.open_log()).read() == {"patients"}
         assert await east.document("vm/1") == {"n": 1}
         assert not topics_with_ann(east)
+        assert "state_incomplete" not in await problems(east.node)
         assert "stays in the region" in (await problems(west.node))["clear_text"]["cause"]
 
         await east.restart(encryption={"key_spaces": []})  # neither keeps the other encrypted
         await world.until(lambda: east.shown("patients/2") == ANN, 120, "the withheld entity")
         for region in world:
             assert not await EncryptedKeySpaces(region.open_log()).read()
+
+
+def test_an_entry_of_0_8_0_names_only_its_own_files_key_spaces():
+    entry = {"clear_text": ["patients"]}
+
+    assert RegionEntry.model_validate(entry).own_encrypted == ("patients",)
+    assert RegionEntry.model_validate(entry | {"encrypted": []}).own_encrypted == ()
 
 
 async def test_a_dead_letter_with_clear_text_is_not_replayed(tmp_path):

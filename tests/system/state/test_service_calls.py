@@ -98,6 +98,7 @@ def topics_with(region, text):
     return found
 
 
+@pytest.mark.long("simulation/network/test_keyless_writers.py")
 async def test_a_backup_of_an_encrypted_key_space_is_restored_only_as_ciphertext(regions, tmp_path):
     """It comes first, because it restores all that the region holds."""
 
