@@ -4,8 +4,13 @@ from bisect import bisect_right
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
 from contextlib import aclosing
 from itertools import accumulate
+from typing import Final
 
 from connectors.log import Log, LogRecord, RecordRange, record_sizes
+
+# Of one portion, which is handled without a turn of the event loop.
+PORTION_RECORDS: Final = 256
+PORTION_BYTES: Final = 256 << 10
 
 
 async def records_until(
@@ -34,6 +39,13 @@ async def batches_until(
                     left.pop(part.partition, None)
             if not left:
                 return
+
+
+def in_portions(records: list[LogRecord]) -> Iterator[list[LogRecord]]:
+    """Divide records into portions, by their average size."""
+    size_bytes = 1 + sum([len(record.value or b"") for record in records])
+    step = max(1, min(PORTION_RECORDS, len(records) * PORTION_BYTES // size_bytes))
+    return (records[at : at + step] for at in range(0, len(records), step))
 
 
 def group_ranges(ranges: Iterable[RecordRange], bytes_max: int) -> Iterator[list[RecordRange]]:

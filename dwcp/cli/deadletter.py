@@ -1,6 +1,7 @@
 """`dwcp deadletter`: list and show."""
 
 import asyncio
+from collections import Counter
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -43,17 +44,14 @@ def deadletter() -> None:
 @kafka_options
 def list_letters(client: dict[str, Any], limit: int, *, as_json: bool) -> None:
     """List the newest dead letters and count all by reason."""
-    letters = asyncio.run(_read(client))
-    reasons: dict[str, int] = {}
-    for letter in letters.values():
-        reasons[letter["reason"]] = reasons.get(letter["reason"], 0) + 1
-    newest = list(letters.items())[-limit:]
+    reasons, letters = asyncio.run(_newest(client, limit))
+    newest = letters.items()
     if as_json:
         rows = [{"id": name, **_plain(letter)} for name, letter in newest]
-        emit_json({"count": len(letters), "reasons": reasons, "letters": rows})
+        emit_json({"count": reasons.total(), "reasons": reasons, "letters": rows})
         return
     counts = ", ".join(f"{count:,} {reason}" for reason, count in sorted(reasons.items()))
-    title = f"{counted(len(letters), 'dead letter')}: {counts}"
+    title = f"{counted(reasons.total(), 'dead letter')}: {counts}"
     table = Table(title=title.removesuffix(": "), title_justify="left")
     for name in ("id", "origin", "reason", "bytes", "detail"):
         table.add_column(name, overflow="fold")
@@ -69,7 +67,7 @@ def list_letters(client: dict[str, Any], limit: int, *, as_json: bool) -> None:
 @kafka_options
 def show(letter_id: str, client: dict[str, Any], *, as_json: bool) -> None:
     """Show a dead letter, by its id: TOPIC/PARTITION/OFFSET/INDEX."""
-    letters = asyncio.run(_read(client))
+    letters = asyncio.run(_named(client, letter_id))
     if letter_id not in letters:
         raise click.UsageError(f"there is no dead letter {letter_id}: see `dwcp deadletter list`")
     letter = _plain(letters[letter_id])
@@ -163,16 +161,17 @@ async def _replay(
     key_schema = _avro_schema(key_schema_text, "--key-schema")
     count, refused = 0, {}
     async with KafkaLog(client) as log:
-        letters = await dead_letters(log)
+        letters = await dead_letters(
+            log, lambda name, one: name == letter_id or one["reason"] == reason
+        )
         resender = await Resender.of(log) if letters else None
         contents = LetterContents(log, resender.region, schema) if resender else None
         if letter_id is not None and letter_id not in letters:
             refused[letter_id] = "there is no such dead letter: see `dwcp deadletter list`"
-        chosen = {n: one for n, one in letters.items() if letter_id == n or one["reason"] == reason}
-        of_tables = {name: letter for name, letter in chosen.items() if is_table_letter(letter)}
-        for name in (name for name in chosen if name not in of_tables):
+        of_tables = {name: letter for name, letter in letters.items() if is_table_letter(letter)}
+        for name in (name for name in letters if name not in of_tables):
             try:
-                count += await replay_letter(log, name, chosen[name], resender, contents)
+                count += await replay_letter(log, name, letters[name], resender, contents)
             except (InvalidChangeError, EventError) as error:
                 refused[name] = str(error)
         if not of_tables:
@@ -198,12 +197,22 @@ async def _replay_rows(
         return await replay_table_letters(log, letters, schemas, partial(bar.advance, task))
 
 
-async def _read(client: dict[str, Any]) -> dict[str, dict[str, Any]]:
+async def _newest(
+    client: dict[str, Any], limit: int
+) -> tuple[Counter[str], dict[str, dict[str, Any]]]:
+    from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
+    from streams.state.admin.operators import newest_letters  # noqa: PLC0415
+
+    async with KafkaLog(client) as log:
+        return await newest_letters(log, limit)
+
+
+async def _named(client: dict[str, Any], letter_id: str) -> dict[str, dict[str, Any]]:
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
     from streams.state.admin.operators import dead_letters  # noqa: PLC0415
 
     async with KafkaLog(client) as log:
-        return await dead_letters(log)
+        return await dead_letters(log, lambda name, _: name == letter_id)
 
 
 def _plain(letter: dict[str, Any]) -> dict[str, Any]:

@@ -105,6 +105,8 @@ class ProblemKind(StrEnum):
     CHANGES_MISPLACED = auto()
     """A producer writes changes to the wrong partition. That is only a warning while they are
     passed on in time."""
+    DEAD_LETTERS = auto()
+    """Warning: Invalid state records were set aside within the last 10 minutes."""
     REGISTRY_UNAVAILABLE = auto()
     """The Schema Registry of state cannot be used."""
     # The mirror and service logs
@@ -223,6 +225,7 @@ _USUAL_REMEDIES: Final = {
     ProblemKind.MERGED_TOPIC: "check the topic dwcp.merged, and `state.merged_topic` at each node",
     ProblemKind.TABLE_TROUBLE: "see `dwcp table list`",
     ProblemKind.CLEAR_TEXT: "give that writer the master key, and put the entities again",
+    ProblemKind.DEAD_LETTERS: "correct their producer; `dwcp deadletter list` says what is wrong",
     ProblemKind.REGISTRY_UNAVAILABLE: "check the Schema Registry, and `state.schema_registry`",
     ProblemKind.TOPIC_NOT_MIRRORED: "see `dwcp mirror status`",
     ProblemKind.TOPIC_TOO_OLD: (

@@ -14,15 +14,13 @@ from connectors.batches.record_batch import read_header
 from connectors.errors import CorruptBatchError
 from connectors.kafka.log import KafkaLog
 from connectors.log import FetchedBatches, LogRecord, TopicPartition
+from connectors.records import in_portions
 from connectors.retries import PAUSE_MAX_S, Retries
 from connectors.supervisor import in_module
 from schemas.errors import LogError, OffsetOutOfRangeError
 from streams.topics import STATE, UNREADABLE
 from streams.worker.fetch_pace import FetchPace
 
-# Of one portion, which is applied without a turn of the event loop.
-PORTION_RECORDS: Final = 256
-PORTION_BYTES: Final = 256 << 10
 EVENT_BYTES: Final = 1 << 20  # compressed; a larger delivery is an event of its own
 SKIP_S: Final = 0.01  # the pause after a damaged batch or a wrong offset
 
@@ -46,14 +44,7 @@ class Delivery(NamedTuple):
         fetched = self.fetched
         try:
             for ranges in opened([fetched]):
-                records = [record for part in ranges for record in part.records]
-                fitting = (
-                    len(records)
-                    * PORTION_BYTES
-                    // (1 + sum([len(r.value or b"") for r in records]))
-                )
-                step = max(1, min(PORTION_RECORDS, fitting))
-                yield from (records[at : at + step] for at in range(0, len(records), step))
+                yield from in_portions([record for part in ranges for record in part.records])
         except CorruptBatchError:  # the replay finds the batch again, and reports it
             yield [LogRecord(fetched.to_offset - 1, 0, b"", b"", UNREADABLE)]
         if fetched.error is not None:

@@ -11,7 +11,7 @@ from schemas.partitioning import partition_of
 from streams import topics
 from streams.state.admin.operators import dead_letters, replay_letter
 from streams.state.admin.resending import Resender
-from streams.state.partitions.applying.runs import RunApplier
+from streams.state.partitions.applying import runs
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.partitions.owning.surplus import SurplusPartitions
 from tests.harness.memory_region import MemoryRegion, new_cluster, wall_ms
@@ -27,7 +27,7 @@ def elsewhere(entity_id, step=1):
 def without_rerouting():
     """Give misplaced changes the dead letters that releases up to 0.6.0 have stored."""
     with (
-        patch.object(RunApplier, "_letters_due", lambda *arguments: arguments[-1].rejected),
+        patch.object(runs, "_is_misplaced", lambda _: False),
         patch.object(SurplusPartitions, "_follow", AsyncMock()),
         patch.object(OwnedPartition, "settle_detours", AsyncMock()),
     ):

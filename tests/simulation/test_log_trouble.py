@@ -393,7 +393,6 @@ def rewrite(site, from_offset):
 async def test_a_cut_log_that_has_grown_again_stops_too(site, from_offset, check):
     names = rewrite(site, from_offset)
     await site.fold()
-    await until(lambda: not site.manager.letters.are_under_way(1), WAIT_S, "dead letters")
     manager = site.manager
     await (manager.snapshot_all() if check == "snapshot" else manager.maintenance.watch_logs())
     await site.until_held(*OTHERS)
@@ -432,7 +431,6 @@ async def test_a_corrupt_record_stops_its_partition(site):
 
 @pytest.mark.parametrize("kind", [LogDivergedError, TopicIdChangedError])
 async def test_no_manifest_is_written_behind_lost_buckets(site, kind):
-    await until(lambda: not site.manager.letters.are_under_way(1), WAIT_S, "dead letters")
     if kind is LogDivergedError:
         site.cluster.cut_end(topics.SNAPSHOTS, 1, 0)
     else:

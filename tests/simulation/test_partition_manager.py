@@ -160,32 +160,6 @@ async def test_what_is_left_out_during_a_recovery_is_applied_by_it(
     assert site.manager.view.store.partitions[0].vector == {"ams": offset + 1}
 
 
-async def test_no_snapshot_covers_a_record_before_its_dead_letter_is_written(
-    site: AssignedRegion, cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    site.manager.assign({0})
-    await until_holds(site, 0)
-    await site.manager.get(0).snapshot()  # a bucket that is left to write would ask once more
-    append, has_leader = site.log.append, asyncio.Event()
-
-    async def hold_letters(topic, partition, records):
-        if topic == topics.DEADLETTER:
-            await has_leader.wait()
-        return await append(topic, partition, records)
-
-    monkeypatch.setattr(site.log, "append", hold_letters)
-    cluster.append(topics.STATE, 0, NewRecord(None, b"no event"))
-    folding = asyncio.ensure_future(site.fold())
-    await until(lambda: site.manager.letters.are_under_way(0), WAIT_S, "the dead letter")
-
-    early_count = await site.manager.get(0).snapshot()
-    has_leader.set()
-    await folding
-
-    assert early_count == 0
-    assert await site.manager.get(0).snapshot() > 0
-
-
 async def test_a_partition_is_taken_though_records_come_all_the_time(
     site: AssignedRegion, cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -305,7 +305,7 @@ async def test_a_watch_that_joins_during_a_fetch_gets_what_nobody_else_wanted(mo
     fleet, jobs = await Fleet(monkeypatch).start(), [f"job-{number}" for number in range(60)]
     await fleet.disconnect()
     monkeypatch.undo()  # whole fetches, at once
-    monkeypatch.setattr(feed, "STEP_WORK", 1)
+    monkeypatch.setattr(feed, "STEP_WORK", 0)
     resident, newcomer = Host(fleet, "a"), Host(fleet, "b")
     resident.filter, newcomer.filter, newcomer.position = Filter("vm-"), Filter("job-"), "now"
     resident.connect()

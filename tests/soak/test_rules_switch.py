@@ -22,7 +22,12 @@ from tests.harness.waiting import pause_s
 BUSY_S = 3
 # What a node may say while its region or its peer has nodes of both releases.
 OLD_PROBLEMS = {"merge_rules", "merged_topic"}
-NEW_PROBLEMS = {"merged_topic"}
+NEW_PROBLEMS = {"merged_topic", "dead_letters"}
+
+
+def is_well(status):
+    """The writers' contested changes may have become dead letters."""
+    return {problem["kind"] for problem in status["problems"]} <= {"dead_letters"}
 
 
 async def restart(region, number, release, *, is_killed=False):
@@ -92,7 +97,7 @@ async def test_random_writes_count_once_through_upgrades_kills_and_rollbacks(tmp
             await rules_switch.until_verified(region)
             await rules_switch.until_merged(region)
             for node in region.nodes:
-                await shown(node.url, "/status", lambda status: not status["problems"])
+                await shown(node.url, "/status", is_well)
     sys.stdout.write(f"Changes: {dict(sum((one.counts for one in writers), Counter()))}\n")
 
 
@@ -121,4 +126,4 @@ async def test_a_region_of_0_8_that_waits_for_its_peer_switches_once_that_is_upg
 
         await shown(east.url, "/status", lambda status: status["merge_rules"]["in_force"] == 2)
         await until_read(regions, expected | await write_cases(writer, "new", rules=2))
-        await shown(east.url, "/status", lambda status: not status["problems"])
+        await shown(east.url, "/status", is_well)

@@ -6,7 +6,7 @@ import pytest
 
 from dwcp.topology import linked_pairs
 from streams.federation.directory import Directory, RegionEntry, Update
-from streams.state.gossip.routes import Kind, Offer, Route
+from streams.state.gossip.routes import Kind, Offer, Route, share_backlogs
 
 OURS = 10
 LINK = Offer(Kind.LINK, "a", OURS, ("a",))
@@ -62,6 +62,28 @@ def test_routes_that_are_slow_to_start_get_more_time_and_are_not_reported_as_up(
     route, offers = Route(OURS, 0), [through("b", 11, "ab"), through("c", 11, "ac")]
     assert choices(route, offers, range(22)) == "b" * 3 + "c" * 6 + "b" * 12 + "c"
     assert route.path(22) == ()
+
+
+@pytest.mark.parametrize(
+    ("per_second", "ahead", "via", "down_from_s"),
+    [(5, 10**6, "a", 39), (5_000, 0, "a", 39), (5, 0, "a", 10), (5, 10**6, "b", 10)],
+    ids=["thin link", "burst", "no backlog", "another source"],
+)
+def test_a_partition_is_not_stuck_while_it_waits_behind_a_backlog(
+    per_second, ahead, via, down_from_s
+):
+    waiting, busy, down_s = Route(OURS, 0), Route(0, 0), []
+    for now_s in range(45):
+        offset = min(now_s, 29) * per_second
+        end = offset + ahead * (now_s < 30)
+        busy.update(offset, [Offer(Kind.LINK, via, end, (via,))], now_s, is_peer=True)
+        waiting.update(OURS, [LINK._replace(offset=OURS + 1)], now_s, is_peer=True)
+        share_backlogs([waiting, busy])
+        assert bool(waiting.path(now_s)) == (waiting.silent_s(now_s) < 10)
+        if not waiting.path(now_s):
+            down_s.append(now_s)
+
+    assert down_s == [*range(down_from_s, 45)]
 
 
 def test_the_directory_converges_in_any_order_even_on_equal_timestamps():

@@ -1,4 +1,4 @@
-"""Lets a coroutine that yields after every item work through several in one turn of the loop."""
+"""Time slices, in which bulk work gets on without holding up the event loop's other tasks."""
 
 import asyncio
 import time
@@ -36,7 +36,25 @@ def in_time_slices(work: Coroutine[Any, Any, _T]) -> Generator[Any, None, _T]:
             resume, argument = work.throw, error
         resumed_s = time.monotonic()
         others_s = resumed_s - yielded_s if awaited is None else 0.0
-        deadline_s = resumed_s + slice_after(others_s)
+        deadline_s = resumed_s + _slice_after(others_s)
+
+
+class SharedSlices:
+    """Lets any number of tasks together take one slice in a turn of the event loop."""
+
+    def __init__(self) -> None:
+        self._turn = asyncio.Lock()
+        self._yielded_s = self._end_s = 0.0
+
+    async def wait(self) -> None:
+        """Return at once within a slice. Otherwise queue for the next; call it before each step."""
+        if (now_s := time.monotonic()) < self._end_s:
+            return
+        self._yielded_s = now_s
+        async with self._turn:
+            await asyncio.sleep(0)
+        now_s = time.monotonic()
+        self._end_s = now_s + _slice_after(now_s - self._yielded_s)
 
 
 async def next_turn() -> None:
@@ -44,6 +62,6 @@ async def next_turn() -> None:
     await asyncio.sleep(0)
 
 
-def slice_after(others_s: float) -> float:
+def _slice_after(others_s: float) -> float:
     """Return the length of a slice that follows the other tasks' turn."""
     return min(SLICE_MAX_S, max(SLICE_S, SHARE * others_s))

@@ -57,6 +57,7 @@ class StateArrival:
         self._exchange = exchange
         self._digests = digests
         self._links = links
+        self._letters = exchange.partitions.context.recent_letters
         self._expected = Durations[_Flow]()
         self._unapplied = Backlogs[_Flow]()
         self._unconfirmed = Backlogs[_Flow]()
@@ -83,6 +84,7 @@ class StateArrival:
                 remedy = "check this region's Kafka and this node's CPU"
             kind, needs = ProblemKind.STATE_TOO_OLD, (OWN_KAFKA, state_of(origin), kafka_of(origin))
             late = Problem("state", kind, Severity.DEGRADED, cause, remedy, needs=needs)
+            late = self._letters.explained(late, origin)
             yield as_first_copy(late) if origin in gaining else late
 
     def _incoming_totals(self) -> dict[str, Positions]:
@@ -142,6 +144,7 @@ class StateArrival:
                     "(`dwcp link shape`)",
                     needs=(OWN_KAFKA, kafka_of(peer)),
                 )
+                late = self._letters.explained(late, self._exchange.region)
                 yield as_first_copy(late) if peer in gaining else late
 
     def _outgoing_positions(self) -> dict[_Flow, Positions]:

@@ -233,6 +233,7 @@ class StateModule(Module):
         yield from self._merged.problems()
         waiting_s = {number: detour.waiting_s for number, detour in manager.detours.items()}
         yield from manager.context.detours.problems(view.store.partition_count, waiting_s)
+        yield from manager.context.recent_letters.problems()
         yield from self._clear_text.problems()
         for trouble in self.encryption.troubles() if self.encryption else ():
             yield Problem("kafka", ProblemKind.KEYS_AT_RISK, Severity.DEGRADED, trouble)

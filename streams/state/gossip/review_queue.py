@@ -114,8 +114,8 @@ class ReviewQueue:
                 rest = held._replace(from_offset=record.offset, records=held.records[index:])
                 break
             shipped.append(record)
+        self._held_bytes -= _size_bytes(held.records[: len(held.records) - len(rest.records)])
         self.held = rest
-        self._held_bytes = _size_bytes(rest.records)
         return held._replace(to_offset=rest.from_offset, records=shipped)
 
     def _awaits_verdict(self, record: LogRecord) -> bool:

@@ -8,7 +8,7 @@ import structlog
 from streams.federation.directory import REGIONS_MAX
 from streams.federation.gaps import Gaps
 from streams.federation.io.membership import Membership
-from streams.state.gossip.routes import Kind, Offer, OriginPartition, Route
+from streams.state.gossip.routes import Kind, Offer, OriginPartition, Route, share_backlogs
 from streams.state.partitions.owning.manager import PartitionManager
 
 log = structlog.get_logger(__name__)
@@ -93,7 +93,9 @@ class OriginRouter:
                         log.info("gossip.route", **key._asdict(), via=chosen.via)
                     if withheld := self._withheld_by(origin, chosen):
                         membership.store.note_gaps(origin, Gaps(key_spaces=tuple(withheld)))
-                self._advertise(key, route.path(now_s))
+        share_backlogs(self.routes.values())
+        for key, route in self.routes.items():
+            self._advertise(key, route.path(now_s))
         membership.note_log_paths({key: told.path for key, told in self.advertised.items()})
 
     def routed_through(self, kind: Kind, via: str) -> list[OriginPartition]:

@@ -35,6 +35,7 @@ from streams.state.merged.records import entity_id_of
 from streams.topics import MERGED
 
 STEP_WORK: Final = 50  # records and lines in a turn of the event loop; a renewal needs dozens
+_SKIP_WORK: Final = 1 / 32  # a record that no watch covers, or a backlog of them would delay all
 OUTAGE_S: Final = 30.0  # without the topic's ends; a broker's restart should end no watch
 CURRENT_S: Final = 5.0  # a current watch has all that the region had applied so long ago
 STALL_S: Final = 5.0  # how long a reader is kept for clients that all read nothing
@@ -83,7 +84,7 @@ class Feed:
         self._report_at_s = -math.inf
         self._give_up_at_s = math.inf
         self._ages_checked_s = 0
-        self._work = 0
+        self._work = 0.0
 
     async def begin(self, watches: Iterable[TopicWatch]) -> None:
         """Check each watch's position, and choose where to read from."""
@@ -169,7 +170,7 @@ class Feed:
             if not audience.watches:
                 break
             after = Cursor(record.offset + 1, fetched.leader_epoch)
-            self._work += 1 + self._deliver_record(partition, after, record)
+            self._work += self._deliver_record(partition, after, record)
             audience.cursors[partition] = after  # also if nobody wanted it: a newcomer may
             if audience.full:
                 await self._make_room()
@@ -178,17 +179,20 @@ class Feed:
                 await asyncio.sleep(0)
         audience.advance(partition, Cursor(fetched.to_offset, fetched.leader_epoch))
 
-    def _deliver_record(self, partition: int, after: Cursor, record: LogRecord) -> int:
+    def _deliver_record(self, partition: int, after: Cursor, record: LogRecord) -> float:
+        """Queue a record's lines, and return how much of `STEP_WORK` that was."""
         audience, entity_id = self.audience, entity_id_of(record.key)
+        if not audience.watches.covers(entity_id):
+            return _SKIP_WORK
         try:
-            if audience.watches.covers(entity_id) and (versioned := self._source.change_in(record)):
-                return audience.deliver(partition, after, *versioned)
+            if versioned := self._source.change_in(record):
+                return 1 + audience.deliver(partition, after, *versioned)
         except DwcpError as error:
             for watch in audience.watches:
                 is_past = watch.position.cursors[partition].offset > record.offset
                 if entity_id.startswith(watch.filter.prefix) and not is_past:
                     audience.fail([watch], error)
-        return 0
+        return 1
 
     async def _make_room(self) -> None:
         """Let handlers write, and drop the watches whose connections take no more."""

@@ -10,8 +10,10 @@ from connectors.log import Log, LogRecord
 from connectors.shared_transactions import SharedTransactions
 from schemas.registry import Record
 from streams.monitoring.histogram import Histogram
+from streams.state.partitions.bulk_reader import BulkReader
 from streams.state.partitions.detour_costs import Detours
 from streams.state.partitions.log_ends import LogEnds
+from streams.state.partitions.recent_letters import RecentLetters
 from streams.state.partitions.view import StateView
 from streams.state.records.dead_letter_writer import DeadLetterWriter
 from streams.state.records.schema_ids import SchemaIds
@@ -49,17 +51,19 @@ class PartitionContext:
     """
 
     log: Log
+    bulk: BulkReader
     log_ends: LogEnds
     transactions: SharedTransactions
     view: StateView
     letters: DeadLetterWriter
+    recent_letters: RecentLetters
     schema_ids: SchemaIds | None
     encryption: Encryption | None
     require_level: RequireLevel
+    changes: Counter[str]
     on_transferred: list[Callable[[int], None]] = field(default_factory=list)
     guards: list[ArrivalGuard] = field(default_factory=list)
     detours: Detours = field(default_factory=Detours)
-    changes: Counter[str] = field(default_factory=Counter)
     superseded: Counter[str] = field(default_factory=Counter)
     duplicates: Counter[str] = field(default_factory=Counter)
     visible_ms: Histogram = field(default_factory=Histogram)

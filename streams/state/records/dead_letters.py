@@ -32,6 +32,15 @@ class Place(NamedTuple):
         return f"{self.topic}/{self.partition}/{self.offset}/{self.change_index}".encode()
 
 
+class Letter(NamedTuple):
+    """What a dead letter is made of; `origin` is empty if the record names no region."""
+
+    origin: str
+    place: Place
+    record: LogRecord
+    error: DwcpError
+
+
 def dead_letter(
     region: str,
     origin_region: str,

@@ -294,11 +294,11 @@ GUARDS: Final = {
     ),
     Mutant(  # found in the real code
         "a manifest covers a dead letter under way",
-        "streams.state.partitions.owning.snapshot_taker:SnapshotTaker.take",
-        "or self._has_pending_writes():",
-        "or False:",
+        "streams.state.partitions.owning.snapshot_taker:SnapshotTaker._flush",
+        "await self._applier.letters.write()",
+        "pass",
     ): GuardTest(
-        "simulation/test_partition_manager.py",
+        "simulation/test_floods.py",
         "test_no_snapshot_covers_a_record_before_its_dead_letter_is_written",
     ),
     Mutant(  # found in the real code

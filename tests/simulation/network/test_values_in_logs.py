@@ -56,8 +56,9 @@ async def test_a_dead_letter_is_logged_by_its_place_in_all_regions():
         origin = world["eu-west"]
         partition, log = origin.partition_of(ENTITY), origin.open_log()
         records = [NewRecord(ENTITY.encode(), value) for value in refused_values()]
-        await log.append(topics.STATE, partition, records)
-        await asyncio.sleep(0.01)  # within one millisecond, the next change would be refused too
+        for record in records:  # of a batch, only the first letter is logged
+            await log.append(topics.STATE, partition, [record])
+            await asyncio.sleep(0.5)
         misplaced = NewRecord(None, produced())
         await log.append(topics.STATE, partition ^ 1, [misplaced])
         await log.append(topics.REPLICA, partition, [misplaced])

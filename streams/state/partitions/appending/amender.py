@@ -20,7 +20,6 @@ from typing import Final
 
 from connectors.errors import CorruptBatchError
 from connectors.log import LogRecord, NewRecord
-from connectors.records import records_until
 from schemas.amendments import SWITCH
 from schemas.changes import StateChange
 from schemas.errors import (
@@ -86,6 +85,7 @@ class Amender:
         self._writing_from: int | None = None  # the first change that the open transaction amends
         self._has_news = False  # for the note
         self._letters: list[tuple[LogRecord, Refusal]] = []
+        self._letter_bytes = 0
         self._refusals: OrderedDict[tuple[int, int], ConflictError] = OrderedDict()
         self._lock = asyncio.Lock()
         self._writes: list[asyncio.Task[None]] = []
@@ -115,10 +115,11 @@ class Amender:
         if note is None or not note.has_unapplied:
             return
         partition = self._state.partition
-        start = {partition: max(note.reviewed_end, positions[STATE])}
+        start = max(note.reviewed_end, positions[STATE])
         self._inherited_end = await self._decided_end()
-        ends = {partition: self._inherited_end}
-        async for _, record in records_until(self._context.log, STATE, start, ends):
+        async for record in self._context.bulk.records(
+            STATE, partition, start, self._inherited_end
+        ):
             if (record.value or b"").startswith(event_header("Amendment")):
                 self.amending.expect_stored(record.value or b"", record.offset)
 
@@ -137,6 +138,7 @@ class Amender:
             self.changes_end = record.offset + 1
         for refusal in self.amending.take_refusals():
             self._letters.append((record, refusal))
+            self._letter_bytes += record.size_bytes
             self._snapshots.receipts.note_refusal(record, refusal.version[3], refusal.error)
             self._refusals[refusal.version[2:]] = refusal.error
             if len(self._refusals) > REFUSALS_KEPT:
@@ -166,8 +168,7 @@ class Amender:
 
     async def write_soon(self) -> None:
         """Start a transaction if something is to be written; wait only if that is much."""
-        unwritten_bytes = self.amending.unwritten_bytes
-        unwritten_bytes += sum(record.size_bytes for record, _ in self._letters)
+        unwritten_bytes = self.amending.unwritten_bytes + self._letter_bytes
         if unwritten_bytes > UNWRITTEN_BYTES_MAX:
             await self.flush()
         elif unwritten_bytes or self.amending.corrections.unwritten:
@@ -251,6 +252,7 @@ class Amender:
             if self._failure is not None:
                 raise self._failure
             amendments, letters, self._letters = self.amending.take(), self._letters, []
+            self._letter_bytes = 0
             self._writing_from = amendments[0].change_offset if amendments else None
             first += map(_correction_record, self.amending.corrections.take())
             self.amending.forget_applied()
@@ -309,11 +311,10 @@ class Amender:
     async def _has_verdicts(self, end: int) -> bool:
         """Tell whether an owner has reviewed our log. A switch alone may be another node's."""
         partition = self._state.partition
-        start = {partition: self._positions[STATE]}
-        records = records_until(self._context.log, STATE, start, {partition: end})
+        records = self._context.bulk.records(STATE, partition, self._positions[STATE], end)
         try:
             async with contextlib.aclosing(records):
-                async for _, record in records:
+                async for record in records:
                     if reviewed_end_of(record) is not None:
                         return True
         except (CorruptBatchError, OffsetOutOfRangeError):  # the replay stops the partition

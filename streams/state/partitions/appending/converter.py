@@ -20,7 +20,7 @@ from typing import Final
 import structlog
 
 from connectors.log import FencedWriter, LogRecord, NewRecord
-from connectors.records import records_until
+from connectors.records import PORTION_RECORDS, records_until
 from schemas.errors import (
     ConversionPendingError,
     DwcpError,
@@ -144,8 +144,7 @@ class Converter:
             return _Wait(origin, error, can_retry=lambda record: record.offset >= fenced_end)
         self._skipped.clear()
         unconverted: set[int] = set()
-        start, ends = {self._partition: origin.offset}, {self._partition: end}
-        async for _, record in records_until(self._context.log, topics.STATE, start, ends):
+        async for record in self._context.bulk.records(*tp, origin.offset, end):
             if (offset := original_offset(record)) is not None:
                 unconverted.discard(offset)
                 self._settled_end = max(self._settled_end, offset + 1)
@@ -167,7 +166,7 @@ class Converter:
         starts = await log_.start_offsets(topics.DEADLETTER)
         ends = await log_.end_offsets(topics.DEADLETTER)
         prefix = f"{topics.STATE}/{self._partition}/".encode()
-        async for _, record in records_until(log_, topics.DEADLETTER, starts, ends):
+        async for record in self._context.bulk.records(topics.DEADLETTER, 0, starts[0], ends[0]):
             if record.value is not None and (record.key or b"").startswith(prefix):
                 with contextlib.suppress(EventError, KeyError):  # not written by a node
                     letter = read_dead_letter(record.value)
@@ -196,7 +195,10 @@ class Converter:
         overtaken = overtaken_offsets(records)
         conversions: list[tuple[LogRecord, NewRecord]] = []
         end, failure = records[-1].offset + 1, None
-        for record in records:
+        refused: list[tuple[Place, LogRecord, DwcpError]] = []
+        for index, record in enumerate(records):
+            if index >= PORTION_RECORDS:
+                await self._context.bulk.slices.wait()
             form = form_of(record.value, record.headers)
             # The applier itself refuses what links cannot carry.
             is_too_large = record.size_bytes > topics.SHIPPED_BYTES_MAX
@@ -205,7 +207,7 @@ class Converter:
             try:
                 name, event = await self._decode(record)
             except EventError as error:
-                await self._refuse(record, error)
+                refused.append((self._place_of(record), record, error))
                 continue
             except SchemaRegistryError as error:
                 end, failure = record.offset, error
@@ -213,6 +215,7 @@ class Converter:
             is_overtaken = record.offset in overtaken
             converted = self._rewriter.convert(record, name, event, is_overtaken=is_overtaken)
             conversions.append((record, converted))
+        await self._context.letters.write_all(refused)  # first: a conversion vouches for them
         await append_or_dead_letter(conversions, partial(self._append, end), self._refuse)
         self._left_out.difference_update(r.offset for r in records if r.offset < end)
         self._settled_end, self._is_in_doubt = max(end, self._settled_end), False
@@ -235,5 +238,7 @@ class Converter:
             self.converted_end = offsets[-1] + 1
 
     async def _refuse(self, original: LogRecord, error: DwcpError) -> None:
-        place = Place(topics.STATE, self._partition, original.offset)
-        await self._context.letters.write_dead_letter(self._region, place, original, error)
+        await self._context.letters.write_all([(self._place_of(original), original, error)])
+
+    def _place_of(self, original: LogRecord) -> Place:
+        return Place(topics.STATE, self._partition, original.offset)

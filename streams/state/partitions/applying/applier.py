@@ -22,7 +22,7 @@ import contextlib
 import math
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from itertools import takewhile
 from typing import Final
 
@@ -30,7 +30,6 @@ import structlog
 
 from connectors.errors import CorruptBatchError
 from connectors.log import LogRecord
-from connectors.records import batches_until, records_until
 from schemas.errors import LogError
 from schemas.log_trouble import CorruptLogError, RetentionOverrunError
 from schemas.state_records import MARK
@@ -60,6 +59,7 @@ class RecordApplier:
         positions: The next offset to apply, by topic.
         pauses: The topics of which nothing is applied now, and why.
         hidden: The records of our log that are appended, but cannot be reviewed yet.
+        letters: The dead letters of applied records. They are written after each portion.
     """
 
     def __init__(
@@ -73,6 +73,7 @@ class RecordApplier:
         self.positions = runs.positions
         self.pauses = runs.pauses
         self.hidden = runs.hidden
+        self.letters = runs.letters
         self._context = context
         self._region = context.view.region
         self._state = state
@@ -126,6 +127,7 @@ class RecordApplier:
                 case RecordStep.REPLAY_DAMAGED:  # the consumer could not read it
                     await self.replay(topic, record.offset + 1)
                     index += 1
+        await self.letters.write()
 
     async def replay(self, topic: str, end: int) -> int:
         """Read a topic from our position up to `end`, apply it, and return the number of records.
@@ -134,21 +136,22 @@ class RecordApplier:
             RetentionOverrunError: The log begins after our position.
             CorruptLogError: A batch is damaged; all before it was applied.
         """
+        await self.letters.write()  # of the records before a gap, which may stop the partition
         kafka, partition = self._context.log, self._partition
         position = self.positions[topic]
         start = (await kafka.start_offsets(topic, [partition]))[partition]
         if position < start:
             raise RetentionOverrunError(topic, partition, position, start)
-        positions, ends = {partition: position}, {partition: end}
         count = 0
         began_s = time.monotonic()
         ended_before = self._ended_pauses[topic]
         try:
-            async for _, batch in batches_until(kafka, topic, positions, ends):
+            async for portion in self._context.bulk.portions(topic, partition, position, end):
                 index = 0
-                while index < len(batch) and self._ended_pauses[topic] == ended_before:
-                    index += await self._apply_run(topic, batch, index, began_s)
-                count += len(batch)
+                while index < len(portion) and self._ended_pauses[topic] == ended_before:
+                    index += await self._apply_run(topic, portion, index, began_s)
+                await self.letters.write()
+                count += len(portion)
         except CorruptBatchError as error:
             raise CorruptLogError(topic, partition, error.args[0]) from error
         self._end_pause(topic)  # one record may have paused the topic, and a later one ends that
@@ -165,24 +168,27 @@ class RecordApplier:
         each of them came. The best guess is all copies that are not younger than the change. The
         copies after our last record are left for `replay`.
         """
-        kafka, partition = self._context.log, self._partition
-        own_log = records_until(
-            kafka, STATE, {partition: self.positions[STATE]}, {partition: ends[STATE]}
-        )
-        copies = records_until(
-            kafka, REPLICA, {partition: self.positions[REPLICA]}, {partition: ends[REPLICA]}
-        )
+        bulk, partition = self._context.bulk, self._partition
+        own_log = bulk.records(STATE, partition, self.positions[STATE], ends[STATE])
+        copies = bulk.records(REPLICA, partition, self.positions[REPLICA], ends[REPLICA])
         count = 0
+
+        async def apply(topic: str, record: LogRecord) -> None:
+            nonlocal count
+            await self._apply_run(topic, (record,))
+            count += 1
+            if self.letters.are_many:
+                await self.letters.write()
+
         with contextlib.suppress(CorruptBatchError):  # the `replay` that follows reports it
             async with contextlib.aclosing(own_log), contextlib.aclosing(copies):
-                copy = await _next_record(copies)
-                async for _, record in own_log:
+                copy = await anext(copies, None)
+                async for record in own_log:
                     while copy is not None and copy.record_time_ms <= record.record_time_ms:
-                        await self._apply_run(REPLICA, (copy,))
-                        copy = await _next_record(copies)
-                        count += 1
-                    await self._apply_run(STATE, (record,))
-                    count += 1
+                        await apply(REPLICA, copy)
+                        copy = await anext(copies, None)
+                    await apply(STATE, record)
+        await self.letters.write()
         return count
 
     def has_reached(self, end: int) -> bool:
@@ -208,6 +214,7 @@ class RecordApplier:
             finally:
                 self._catch_up_step = None
                 step.set()
+        await self.letters.write()
 
     async def resume_paused(self) -> None:
         """Replay each paused topic that can go on now, as after a state transfer."""
@@ -292,11 +299,6 @@ class RecordApplier:
         del self.pauses[topic]
         self._ended_pauses[topic] += 1
         return True
-
-
-async def _next_record(records: AsyncIterator[tuple[int, LogRecord]]) -> LogRecord | None:
-    with_partition = await anext(records, None)
-    return None if with_partition is None else with_partition[1]
 
 
 def _is_time_mark(record: LogRecord) -> bool:

@@ -8,10 +8,10 @@ Each record ends in one of three ways:
   later record is applied, because other regions may have applied this one.
 
 Records are applied in *runs*: consecutive records of one origin, of which only the first may need
-Kafka before it is applied, and only the last afterwards. So a run needs no `await` in between, and
-its bookkeeping is done once.
+Kafka before it is applied. So a run needs no `await` in between, and its bookkeeping is done once.
 """
 
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, takewhile
 from typing import Final, NamedTuple
@@ -39,17 +39,19 @@ from streams.state.partitions.appending.appender import ReplicaAppender
 from streams.state.partitions.appending.converter import Converter
 from streams.state.partitions.appending.detour import Detour
 from streams.state.partitions.applying.hidden_records import HiddenRecords
+from streams.state.partitions.applying.owed_letters import OwedLetters
 from streams.state.partitions.applying.witness import Witness
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.lifecycle import Lifecycle, Phase
 from streams.state.partitions.staleness import ages_ms
 from streams.state.records.conversion import kind_at_origin
-from streams.state.records.dead_letters import Place
+from streams.state.records.dead_letters import Letter, Place
 from streams.state.records.pauses import Pause
 from streams.state.records.previews import PREVIEW_OFFSET
 from streams.state.records.replication import Origin, read_origin, with_origin_offsets
 from streams.state.snapshots.store import SnapshotStore
 from streams.topics import APPLIED, REPLICA, STATE, UNREADABLE
+from transport.aio.time_slices import SLICE_MAX_S
 
 log = structlog.get_logger(__name__)
 
@@ -80,16 +82,16 @@ class RunCollaborators(NamedTuple):
 
 
 class RunApplier:
-    """The run applier applies each record, writes its dead letter, or pauses its topic.
+    """The run applier applies each record, sets it aside, or pauses its topic.
 
-    The position passes a record only when its dead letter is durable. For example, of the offsets
-    4 to 9 the record at 6 is invalid. The run applies 4 and 5, waits for the letter of 6, and
-    ends. The caller begins the next run at 7.
+    An invalid record does not end its run. For example, of the offsets 4 to 9 the records at 6 and
+    8 are invalid. The position goes to 10, and the caller then writes both `letters` together.
 
     Attributes:
         positions: The next offset to apply, by topic.
         pauses: The topics of which nothing is applied now, and why.
         hidden: The records of our log that are appended, but cannot be reviewed yet.
+        letters: The dead letters of applied records, until they are durable.
         witness: Collects what the reviews of rerouted changes need.
     """
 
@@ -103,6 +105,7 @@ class RunApplier:
         self.positions = dict.fromkeys(APPLIED, 0)
         self.pauses: dict[str, Pause] = {}
         self.hidden = HiddenRecords(state, parts.amender, self.positions)
+        self.letters = OwedLetters(context.letters)
         self._context = context
         self._region = context.view.region
         self._state = state
@@ -129,14 +132,16 @@ class RunApplier:
                 self._pause(STATE, pause)
                 return 1
         if first.size_bytes > topics.SHIPPED_BYTES_MAX:
-            await self._refuse_too_large(first)
+            self._refuse_too_large(first)
             return 1
         if is_new and first.headers:
             await self.witness.prepare(first)
         run = chain((first,), takewhile(self._is_ordinary, records))
-        count = await self._apply(STATE, self._region, ((record, record.offset) for record in run))
+        end_s = time.monotonic() + SLICE_MAX_S
+        placed = ((record, record.offset) for record in run)
+        count = self._apply(STATE, self._region, placed, end_s)
         self.hidden.note_applied()
-        await self._amender.write_soon()
+        await self._end_run(end_s)
         return count
 
     async def apply_copies(self, records: Iterator[LogRecord]) -> int:
@@ -150,19 +155,26 @@ class RunApplier:
             origin = read_origin(first.headers)
         except EventError as error:
             if pause is None:
-                await self._refuse_stray(first, error)
+                self._refuse_stray(first, error)
             return 1
         if pause is not None:
             pause.look_at(origin, first)
             self._note_unapplied(origin, first)
             return 1
         run = chain([(first, origin.offset)], with_origin_offsets(records, origin))
-        count = await self._apply(REPLICA, origin.region, run)
-        await self._amender.write_soon()  # a copy can call for an amendment of ours
+        end_s = time.monotonic() + SLICE_MAX_S
+        count = self._apply(REPLICA, origin.region, run, end_s)
+        await self._end_run(end_s)
         return count
 
-    async def _apply(self, topic: str, region: str, run: Iterable[_Placed]) -> int:
-        """Apply records up to one that is rejected or pauses the topic, and return their number."""
+    async def _end_run(self, end_s: float) -> None:
+        is_late = time.monotonic() >= end_s  # a refused patch takes as long as 30 puts
+        await self._amender.write_soon()  # also a copy can call for an amendment of ours
+        if is_late:
+            await self._context.bulk.slices.wait()
+
+    def _apply(self, topic: str, region: str, run: Iterable[_Placed], end_s: float) -> int:
+        """Apply records until one pauses the topic or the time is up, and return their number."""
         applied: list[_Applied] = []
         is_own = topic == STATE
         # Both call `PartitionState.apply`, and keep the overlay of unapplied amendments in step.
@@ -180,15 +192,14 @@ class RunApplier:
                 return len(applied) + 1
             if outcome.superseded:
                 self._count_superseded(position, outcome.superseded)
-            if outcome.rejected and (letters := self._letters_due(topic, record, outcome)):
-                self._note_applied(topic, region, applied)
-                await self._write_dead_letters(topic, region, record, letters, outcome)
-                self._note_applied(topic, region, [(record, offset, outcome)])
-                return len(applied) + 1
+            if outcome.rejected:
+                self._set_aside(topic, region, record, outcome)
             if record.value == MARK and not outcome.is_duplicate:
                 kind = kind_at_origin(record) if is_own else mark_kind_in(record.headers)
                 self._state.expiry.note_mark(region, record.record_time_ms, kind)
             applied.append((record, offset, outcome))
+            if time.monotonic() >= end_s:
+                break
         self._note_applied(topic, region, applied)
         return len(applied)
 
@@ -227,46 +238,40 @@ class RunApplier:
         self._snapshots.last_records.note(origin.region, origin.offset, copy.record_time_ms)
         self._replicas.note_stored(origin)
 
-    async def _refuse_too_large(self, record: LogRecord) -> None:
-        """Write the dead letter of a record of our log that no other region could get."""
+    def _refuse_too_large(self, record: LogRecord) -> None:
+        """Set aside a record of our log that no other region could get."""
         error = RecordTooLargeError(
             f"a record of {record.size_bytes:,} bytes: links carry "
             f"{topics.SHIPPED_BYTES_MAX:,} at most, split the document"
         )
         if self._state.reject(self._region, record.offset):
             place = Place(STATE, self._partition, record.offset)
-            await self._context.letters.write_dead_letter(self._region, place, record, error)
+            self.letters.add(Letter(self._region, place, record, error))
         self._advance(STATE, [record])
 
-    async def _refuse_stray(self, record: LogRecord, error: EventError) -> None:
-        """Write the dead letter of a record in the replica topic that names no origin."""
+    def _refuse_stray(self, record: LogRecord, error: EventError) -> None:
+        """Set aside a record in the replica topic that names no origin."""
         if record.offset >= self.positions[REPLICA]:  # else it has its letter
             place = Place(REPLICA, self._partition, record.offset)
-            await self._context.letters.write_dead_letter("", place, record, error)
+            self.letters.add(Letter("", place, record, error))
         self._advance(REPLICA, [record])
 
-    def _letters_due(self, topic: str, record: LogRecord, outcome: Outcome) -> list[Rejected]:
-        """Return the rejected parts of a record that need a dead letter.
+    def _set_aside(self, topic: str, region: str, record: LogRecord, outcome: Outcome) -> None:
+        """Owe the dead letters of a record's rejected parts.
 
         A change in the wrong partition needs none, because its origin reroutes it.
         """
         invalid = [rejected for rejected in outcome.rejected if not _is_misplaced(rejected)]
-        has_misplaced = len(invalid) < len(outcome.rejected)
-        if has_misplaced and topic != REPLICA:
-            self._detour.take(record)
-        return invalid
-
-    async def _write_dead_letters(
-        self, topic: str, region: str, record: LogRecord, letters: list[Rejected], outcome: Outcome
-    ) -> None:
-        if topic == STATE and _needs_conversion(record):
-            return  # the converter has settled it; only its headers say that it is an original
-        for change_index, error, event in letters:
+        if topic == STATE:
+            if len(invalid) < len(outcome.rejected):
+                self._detour.take(record)
+            if record.headers and _needs_conversion(record):
+                return  # the converter has settled it; only its headers say that it is an original
+            self.letters.want(outcome.wanted)  # a patch has named a document that we do not have
+        for change_index, error, event in invalid:
             place = Place(topic, self._partition, record.offset, change_index)
             rejected = record if event is None else record._replace(value=event)
-            await self._context.letters.write_dead_letter(region, place, rejected, error)
-        if outcome.wanted and topic == STATE:  # a patch has named a document that we do not have
-            await self._context.letters.ask(outcome.wanted)
+            self.letters.add(Letter(region, place, rejected, error))
 
     def _note_applied(self, topic: str, region: str, applied: Sequence[_Applied]) -> None:
         """Do the bookkeeping for some records, and move the position past them."""

@@ -48,11 +48,13 @@ from streams.state.crdt.field_types import Merges
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.store import StateStore
 from streams.state.partitions.appending.detour import Detour
+from streams.state.partitions.bulk_reader import BulkReader
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.lifecycle import Phase, not_active
 from streams.state.partitions.log_ends import LogEnds
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.partitions.owning.preloads import Preloads
+from streams.state.partitions.recent_letters import RecentLetters
 from streams.state.partitions.view import StateView
 from streams.state.records.dead_letter_writer import DeadLetterWriter
 from streams.state.records.schema_ids import SchemaIds
@@ -161,19 +163,22 @@ class PartitionManager:
         self.preloads = Preloads(self.view, log_, fail)
         self.generation = -1
         self.steps = Steps()
-        letters = DeadLetterWriter(settings.region, log_)
-        log_ends = LogEnds(log_, self._owned)
+        changes = Counter[str]()
+        recent_letters = RecentLetters(changes)
         id_prefix = shared_id_prefix(settings.region)
         transactions = SharedTransactions(log_, STATE, settings.partition_count, id_prefix)
         self.context = PartitionContext(
-            log_,
-            log_ends,
-            transactions,
-            self.view,
-            letters,
-            settings.schema_ids,
-            keys,
-            settings.require_level,
+            log=log_,
+            bulk=BulkReader(log_),
+            log_ends=LogEnds(log_, self._owned),
+            transactions=transactions,
+            view=self.view,
+            letters=DeadLetterWriter(settings.region, log_, recent_letters.note),
+            recent_letters=recent_letters,
+            schema_ids=settings.schema_ids,
+            encryption=keys,
+            require_level=settings.require_level,
+            changes=changes,
         )
         self.announced: frozenset[int] = frozenset()
         self.troubles: dict[int, DwcpError] = {}

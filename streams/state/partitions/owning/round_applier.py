@@ -5,21 +5,14 @@ partition is not fetched while they are many.
 """
 
 import asyncio
-import time
 from collections import deque
 from typing import Final, NamedTuple
 
 from connectors.log import LogRecord
+from connectors.records import PORTION_BYTES, PORTION_RECORDS
 from connectors.supervisor import Fail, vital
 from streams.state.partitions.owning.manager import PartitionManager
-from streams.worker.batch_delivery import (
-    PORTION_BYTES,
-    PORTION_RECORDS,
-    Delivery,
-    DeliverySource,
-    TopicRound,
-)
-from transport.aio.time_slices import slice_after
+from streams.worker.batch_delivery import Delivery, DeliverySource, TopicRound
 
 IDLE_S: Final = 0.1  # without applying a portion; then the agent takes its next event
 BACKLOG_MAX: Final = 256  # deliveries of one partition
@@ -40,9 +33,7 @@ class RoundApplier:
         self._backlogs: dict[int, deque[_Waiting]] = {}  # the first of each is being applied
         self._tasks: set[asyncio.Task[None]] = set()
         self._has_advanced = False
-        self._turn = asyncio.Lock()
         self._event_records = self._event_bytes = 0  # so far
-        self._yielded_s = self._slice_end_s = 0.0
 
     async def apply(self, round_: TopicRound) -> None:
         """Return when each delivery is applied, or waits in the backlog of its partition."""
@@ -100,17 +91,13 @@ class RoundApplier:
             self._has_advanced = True
 
     async def _share_event_loop(self, records: list[LogRecord]) -> None:
-        """Let all partitions together take one time slice, and then wait for the next in turn."""
+        """Wait for a time slice before a portion of a large event."""
         self._event_records += len(records)
         self._event_bytes += sum([len(record.value or b"") for record in records])
         # A small event is not divided: each piece would be shipped and published by itself.
         is_large = self._event_records > PORTION_RECORDS or self._event_bytes > PORTION_BYTES
-        if is_large and (now_s := time.monotonic()) >= self._slice_end_s:
-            self._yielded_s = now_s
-            async with self._turn:
-                await asyncio.sleep(0)
-            now_s = time.monotonic()
-            self._slice_end_s = now_s + slice_after(now_s - self._yielded_s)
+        if is_large:
+            await self._manager.context.bulk.slices.wait()
 
 
 def _is_full(backlog: deque[_Waiting]) -> bool:

@@ -17,8 +17,8 @@ class SnapshotTaker:
     """The taker decides whether a snapshot is safe now, and `SnapshotStore` writes it.
 
     For example, an invalid record is in the version vector while its dead letter is still on its
-    way. After a snapshot and a crash, nobody would write that letter. So the snapshot is left for
-    the next time.
+    way. After a snapshot and a crash, nobody would write that letter. So the snapshot waits for
+    it. If Kafka takes no letters, the snapshot is left for the next time.
     """
 
     def __init__(
@@ -67,10 +67,10 @@ class SnapshotTaker:
 
     def _has_pending_writes(self) -> bool:
         """Tell whether an applied record owes Kafka a write that `_flush` cannot make."""
-        has_letters = self._context.letters.are_under_way(self._state.partition)
-        return has_letters or self._detour.needs_survey
+        return self._applier.letters.are_stuck or self._detour.needs_survey
 
     async def _flush(self) -> None:
-        """Make the amendments and the detour's backlog of all applied records durable."""
+        """Make the letters, amendments and detour's backlog of all applied records durable."""
+        await self._applier.letters.write()
         await self._amender.flush()
         await self._detour.store_backlog()

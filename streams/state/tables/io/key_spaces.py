@@ -1,6 +1,6 @@
 """Tells each table which of its entities have changed, at one lookup for a change."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from streams.state.crdt.partition import PartitionState
 
@@ -42,3 +42,13 @@ def ids_in(state: PartitionState, key_space: str) -> list[str]:
     """Return the ids that a partition has in a key-space."""
     prefix = f"{key_space}/"
     return [entity_id for entity_id in state.entities if entity_id.startswith(prefix)]
+
+
+def ids_by_key_space(state: PartitionState, key_spaces: Iterable[str]) -> dict[str, set[str]]:
+    """Return `ids_in` of several key-spaces, from one scan."""
+    found: dict[str, set[str]] = {key_space: set() for key_space in key_spaces}
+    for entity_id in state.entities:
+        key_space, slash, _ = entity_id.partition("/")
+        if key_space in found and slash:
+            found[key_space].add(entity_id)
+    return found

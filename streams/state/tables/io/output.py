@@ -60,6 +60,7 @@ class RowOutput:
     ) -> None:
         self.published = PublishedRows()
         self._log = context.manager.context.log
+        self._slices = context.manager.context.bulk.slices
         self._topic = topic
         self._output = TABLES + topic
         self._catalog = catalog
@@ -124,6 +125,7 @@ class RowOutput:
 
     async def outdated_ids(self) -> Iterable[str]:
         """See `Output`. `records` finds those that are right already."""
+        await self._slices.wait()  # after a move, all tables scan all partitions
         return {*ids_in(self._state, self._topic), *self.published.entity_ids()}
 
     def doubt(self, key: bytes) -> str:

@@ -17,7 +17,7 @@ from streams.state.tables.declarations import NO_ENVELOPE_WARNING, Table
 from streams.state.tables.io.catalog import ShapeCatalog
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.input import Skipped, TableInput
-from streams.state.tables.io.key_spaces import KeySpaceListeners, ids_in
+from streams.state.tables.io.key_spaces import KeySpaceListeners
 from streams.state.tables.io.output import RowOutput
 from streams.state.tables.letters import (
     due_notice,
@@ -62,10 +62,23 @@ class RunningTable:
         catalog.listeners.append(self._shapes_changed.set)
         self._spawn(self._keep_shapes)
 
-    def follow(self, held: Mapping[int, OwnedPartition]) -> None:
-        """Work for these partitions, and no others."""
+    def follow(
+        self, held: Mapping[int, OwnedPartition], shape_ids_in: Callable[[int, str], set[str]]
+    ) -> None:
+        """Work for these partitions, and no others.
+
+        Args:
+            held: By number.
+            shape_ids_in: Returns the ids that one of them has in the key-space of a table's output.
+        """
         if held == self._held:
             return
+        self._shape_ids = {
+            number: self._shape_ids[number]
+            if self._held.get(number) is owned
+            else shape_ids_in(number, self.table.output)
+            for number, owned in held.items()
+        }
         self._held = held
         self._listen_for_shapes()
         context, topic = self._context, self.table.topic
@@ -105,7 +118,7 @@ class RunningTable:
 
     async def close(self) -> None:
         """Stop; nothing is deleted."""
-        self.follow({})
+        self.follow({}, lambda _number, _key_space: set())
         self._catalog.listeners.remove(self._shapes_changed.set)
         for task in self._tasks:
             task.cancel()
@@ -135,7 +148,6 @@ class RunningTable:
         while self._stops:
             self._stops.pop()()
         key_space = self.table.output
-        self._shape_ids = {n: {*ids_in(one.state, key_space)} for n, one in self._held.items()}
         for number, owned in self._held.items():
 
             def on_changed(entity_id: str, number: int = number) -> None:

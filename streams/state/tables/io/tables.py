@@ -15,6 +15,7 @@ from streams.state.tables.io.admission import Admission
 from streams.state.tables.io.catalog import ShapeCatalog
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.guard import OldRowGuard
+from streams.state.tables.io.key_spaces import ids_by_key_space
 from streams.state.tables.io.letter_watch import WATCH_S, LetterWatch
 from streams.state.tables.io.output import RowOutput
 from streams.state.tables.io.table import RunningTable
@@ -68,8 +69,7 @@ class Tables:
 
     def follow_partitions(self) -> None:
         """Follow a change of the partitions that the node holds."""
-        for running in self.running.values():
-            running.follow(self.context.held)
+        self._follow_held()
         self._changed.set()
 
     async def run(self) -> NoReturn:
@@ -136,10 +136,22 @@ class Tables:
         for topic in sorted(wanted.keys() - self.running.keys()) if self.has_joined else ():
             self.running[topic] = RunningTable(self.context, wanted[topic], self._catalog(topic))
             self._started.set()
-        for running in self.running.values():
-            running.follow(self.context.held)
+        self._follow_held()
         if self.has_joined:
             await self.admission.judge(declared)
+
+    def _follow_held(self) -> None:
+        """Scan a partition at most once, however many tables are new to it."""
+        held, scans = self.context.held, dict[int, dict[str, set[str]]]()
+
+        def shape_ids_in(number: int, key_space: str) -> set[str]:
+            if number not in scans:
+                outputs = [running.table.output for running in self.running.values()]
+                scans[number] = ids_by_key_space(held[number].state, outputs)
+            return scans[number][key_space]
+
+        for running in self.running.values():
+            running.follow(held, shape_ids_in)
 
     def _is_unstated(self, topic: str) -> bool:
         """Tell whether no declaration gives a table's envelope."""
