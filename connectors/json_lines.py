@@ -4,6 +4,7 @@ A proxy that speaks HTTP/1.0 to a node ends the body normally when the node dies
 for an end marker with a header. The node repeats that header, which readers of 0.8.0 look for.
 """
 
+import io
 from collections.abc import AsyncGenerator, Iterable, Iterator
 from typing import Final
 
@@ -15,6 +16,7 @@ WITH_END_MARKER: Final = {END_HEADER: "true"}
 END_MARKER: Final = b'{"end": true}\n'
 CHUNK_BYTES: Final = 256 << 10  # of a list
 WRITE_BYTES: Final = 64 << 10  # of a watch: thousands of connections may each buffer so much
+LINE_BYTES_MAX: Final = 1 << 30  # one entity is one line
 KEEP_ALIVE_S: Final = 15.0
 PROGRESS_S: Final = 2.0  # between the lines of a watch that has asked for frequent progress
 
@@ -41,11 +43,19 @@ async def read_lines(response: aiohttp.ClientResponse) -> AsyncGenerator[bytes, 
     if response.content_type != CONTENT_TYPE:
         raise aiohttp.ClientPayloadError(f"the answer is {response.content_type}, not JSON lines")
     is_whole = False
-    async for line in response.content:
-        if not line.endswith(b"\n"):
-            raise aiohttp.ClientPayloadError("the answer was cut off within a line")
-        is_whole |= line.startswith((END_MARKER, b'{"error":'))
-        if line != END_MARKER:
-            yield line
+    begun = bytearray()  # aiohttp's own lines end with its buffer, and an entity may be larger
+    async for chunk in response.content.iter_chunked(CHUNK_BYTES):
+        for piece in io.BytesIO(chunk):
+            begun += piece
+            if not piece.endswith(b"\n"):
+                break
+            line, begun = bytes(begun), bytearray()
+            is_whole |= line.startswith((END_MARKER, b'{"error":'))
+            if line != END_MARKER:
+                yield line
+        if len(begun) > LINE_BYTES_MAX:
+            raise aiohttp.ClientPayloadError(f"a line has over {LINE_BYTES_MAX:,} bytes")
+    if begun:
+        raise aiohttp.ClientPayloadError("the answer was cut off within a line")
     if not is_whole:
         raise aiohttp.ClientPayloadError("the answer was cut off")

@@ -13,7 +13,8 @@ import aiohttp
 
 from ._values import DwcpError
 
-LINE_BYTES_MAX: Final = 16 << 20  # one entity is one line
+LINE_BYTES_MAX: Final = 1 << 30  # one entity is one line
+BUFFER_BYTES: Final = 16 << 20  # of an answer that is read slowly
 _END_HEADER: Final = "Dwcp-End-Marker"
 _MISSED_LINES_MAX: Final = 3
 # A node answers a route with one of these fields. `/*` stands for all other paths below.
@@ -158,7 +159,7 @@ class _RawLines:
         buffer, searched = self._buffer, 0
         while (end := buffer.find(b"\n", searched)) < 0:
             searched = len(buffer)
-            if searched > 2 * LINE_BYTES_MAX:  # as in aiohttp
+            if searched > LINE_BYTES_MAX:
                 raise ValueError(f"a line of the answer has over {searched:,} bytes")
             chunk = await self._read()
             if not chunk and not buffer:

@@ -30,7 +30,7 @@ import aiohttp
 from yarl import URL
 
 from ._answers import (
-    LINE_BYTES_MAX,
+    BUFFER_BYTES,
     checking_headers,
     parse_answer,
     parse_lines,
@@ -199,7 +199,7 @@ class Nodes:
             hooks.on_connection_create_start.append(_note_connecting)
             hooks.on_connection_create_end.append(_note_connected)
             hooks.on_connection_reuseconn.append(_note_connected)
-        session = partial(aiohttp.ClientSession, read_bufsize=LINE_BYTES_MAX, trace_configs=[hooks])
+        session = partial(aiohttp.ClientSession, read_bufsize=BUFFER_BYTES, trace_configs=[hooks])
         connector = partial(aiohttp.TCPConnector, limit=connections_max)
         self.session = session(connector=connector())
         self._unpooled = session(

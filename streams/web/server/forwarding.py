@@ -46,7 +46,7 @@ PARTITIONS: Final = "partitions"
 CONNECT_S: Final = 3.0
 SILENCE_S: Final = 30.0  # watches say something every 15 s
 KNOWN_S: Final = 3.0  # for an answer that a node only has to look up
-LINE_BYTES_MAX: Final = 16 << 20  # a document stands on one line
+BUFFER_BYTES: Final = 16 << 20  # of an answer that is read slowly
 _UNWRITTEN: Final = frozenset(
     {"PartitionNotHeld", "Unauthorized", "Forbidden", "TooManyRequests", "TooManyConnections"}
 )
@@ -406,7 +406,7 @@ class Forwarder:
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(limit=0),
                 timeout=timeout,
-                read_bufsize=LINE_BYTES_MAX,
+                read_bufsize=BUFFER_BYTES,
                 trace_configs=[tracing],
             )
         ours, context = self._neighbours, self._neighbours.context()
