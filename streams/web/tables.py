@@ -1,16 +1,19 @@
 """Handlers of shared tables; see docs/tables.md."""
 
 import heapq
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError, NotYetError, TableError
 from streams.monitoring.problems import name_partitions
+from streams.state.merged.topic import MergedTopic
 from streams.state.tables.declarations import Table, check_topic
 from streams.state.tables.io.declaring import Declaring
 from streams.state.tables.io.tables import Tables
 from streams.state.tables.overview import joined_tables
+from streams.topics import MERGED
 from streams.web.api import tables as api
 from streams.web.api.fields import Query
 from streams.web.server.call import Call
@@ -20,17 +23,47 @@ from streams.web.server.reasons import NOT_FOUND
 from streams.web.server.statuses import AnsweredError
 
 
-def add_routes(app: web.Application, tables: Tables, forwarder: Forwarder) -> None:
+def add_routes(
+    app: web.Application, tables: Tables, merged: MergedTopic, forwarder: Forwarder
+) -> None:
     """Add the routes."""
-    handlers = _Handlers(tables, forwarder)
+    handlers = _Handlers(tables, merged, forwarder)
     bind(app, api.LIST_TABLES, handlers.show)
     bind(app, api.ADD_TABLE, handlers.add)
     bind(app, api.REMOVE_TABLE, handlers.remove)
     bind(app, api.LIST_LEFT_OUT, handlers.show_left_out)
 
 
+async def left_out_of_merged(merged: MergedTopic, forwarder: Forwarder) -> api.LeftOutRows:
+    """Ask the region's nodes which entities they cannot publish in `dwcp.merged`."""
+    return await _of_region(forwarder, MERGED, _merged_rows(merged), api.LEFT_OUT_MAX)
+
+
+def _merged_rows(merged: MergedTopic) -> Iterator[api.LeftOutRow]:
+    for entity_id, entity_type, why in merged.left_out():
+        row = api.LeftOutRow(entity=entity_id, reason=why)
+        if entity_type is not None:
+            row["type"] = entity_type
+        yield row
+
+
+async def _of_region(
+    forwarder: Forwarder, topic: str, own: Iterable[api.LeftOutRow], limit: int
+) -> api.LeftOutRows:
+    rows = _first(own, limit)
+    query = {"topic": topic, "limit": limit}
+    others, silent = await forwarder.survey(api.LIST_LEFT_OUT, query, within_s=KNOWN_S)
+    rows += (row for other in others for row in other["rows"])
+    return {"rows": _first(rows, limit), "silent": silent}
+
+
+def _first(rows: Iterable[api.LeftOutRow], limit: int) -> list[api.LeftOutRow]:
+    return heapq.nsmallest(limit, rows, key=lambda row: row["entity"])
+
+
 class _Handlers:
-    def __init__(self, tables: Tables, forwarder: Forwarder) -> None:
+    def __init__(self, tables: Tables, merged: MergedTopic, forwarder: Forwarder) -> None:
+        self._merged = merged
         self._tables = tables
         self._forwarder = forwarder
         self._region = tables.context.region
@@ -83,16 +116,17 @@ class _Handlers:
 
     async def show_left_out(self, call: Call[api.LeftOutQuery]) -> api.LeftOutRows:
         topic, limit = call.query.topic, call.query.limit
-        if topic not in self._tables.declared():
+        if topic == MERGED:
+            own = _merged_rows(self._merged)
+        elif topic in self._tables.declared():
+            own = (
+                api.LeftOutRow(entity=row, reason=why) for row, why in self._tables.left_out(topic)
+            )
+        else:
             raise AnsweredError(*NOT_FOUND, f"{topic!r:.100} is no table: see GET /tables")
-        first = heapq.nsmallest(limit, self._tables.left_out(topic))
-        rows = [api.LeftOutRow(entity=entity_id, reason=why) for entity_id, why in first]
         if call.is_forwarded:
-            return {"rows": rows, "silent": []}
-        query = {"topic": topic, "limit": limit}
-        others, silent = await self._forwarder.survey(api.LIST_LEFT_OUT, query, within_s=KNOWN_S)
-        rows += (row for other in others for row in other["rows"])
-        return {"rows": sorted(rows, key=lambda row: row["entity"])[:limit], "silent": silent}
+            return {"rows": _first(own, limit), "silent": []}
+        return await _of_region(self._forwarder, topic, own, limit)
 
     async def _judge(self, topic: str) -> dict[str, Any]:
         return {"verdicts": [*(await self._tables.admission.preview(topic)).items()]}

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import json
 import uuid
 from random import Random
 from unittest.mock import patch
@@ -17,10 +18,13 @@ from streams import topics
 from streams.state.crdt.partition import bucket_of
 from streams.state.repair import carriers, comparing, giver, taker
 from streams.state.snapshots.pieces import is_piece
+from streams.web.server import forwarding
 from tests.harness.events import event
 from tests.harness.reviewed_regions import avro_change
 from tests.harness.simulated.aged import Aged
 from tests.harness.simulated.topology import enter, simulated
+from tests.harness.waiting import pause_s
+from tests.harness.web_node import one_region, put
 from transport.session import control, inbound
 
 LIMIT_BYTES = 20_000
@@ -247,3 +251,27 @@ async def test_a_repair_with_0_8_0_leaves_such_an_entity_unsettled_and_keeps_the
         (verdict,) = await world["a"].node.exchange.verifier.verify()
 
     assert (verdict["repaired"], verdict["unsettled"]) == (0, 1)
+
+
+async def test_any_node_names_what_another_cannot_publish():
+    async with one_region(shares=[(0, 2), (1, 3)]) as region:
+        await region.node.write(put(FLEET, {}))
+        await pause_s(2)
+        settings = region.cluster.inspect(topics.MERGED).effective_settings
+        region.cluster.set_settings(topics.MERGED, {**settings, "max.message.bytes": "1000"})
+        await region.restart()
+        await region.node.write(put(FLEET, {"ids": members(1, 100)}, "group"))
+        await pause_s(5)
+
+        for node in region.nodes:
+            _, answer = await node.get(f"/tables/left-out?topic={topics.MERGED}")
+            assert [(row["entity"], row["type"]) for row in answer["rows"]] == [(FLEET, "group")]
+
+
+async def test_a_list_passes_on_a_line_that_is_longer_than_its_buffer(monkeypatch):
+    monkeypatch.setattr(forwarding, "BUFFER_BYTES", 10_000)
+    async with one_region(shares=[(0, 2), (1, 3)]) as region:
+        await region.node.write(put(FLEET, {"ids": members(1, 10_000)}))
+
+        async with region.other(region.partition_of(FLEET)).client.get("/state") as answer:
+            assert json.loads(await answer.read())["document"] == {"ids": members(1, 10_000)}

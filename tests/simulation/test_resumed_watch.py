@@ -1,15 +1,25 @@
 """A watch of `dwcp.merged` goes on from any of its lines, or says that it cannot."""
 
 import asyncio
+import contextlib
+import json
+from dataclasses import replace
 
 import pytest
 
 from schemas.errors import InvalidChangeError
 from streams.state.live.positions import Cursor, Position, PositionExpiredError, hash_of
+from streams.state.queries.filters import Filter
 from streams.topics import MERGED, merged_spec
 from tests.harness.events import delete, put
 from tests.harness.simulated.merged import PARTITIONS, REGION, SETTINGS, add, new_region
-from tests.harness.simulated.merged_watch import changes, lines_of, until_caught_up, watched
+from tests.harness.simulated.merged_watch import (
+    changes,
+    lines_of,
+    until_caught_up,
+    watched,
+    watches_of,
+)
 from tests.harness.simulated.topology import simulated
 from tests.harness.waiting import pause_s
 
@@ -169,3 +179,38 @@ def test_what_is_not_a_position_of_this_watch_is_refused(text, remedy):
     assert Position.parse(str(position()), REGION, "") == position()
     with pytest.raises(InvalidChangeError, match=remedy):
         Position.parse(text, REGION, "")
+
+
+async def progress_of(region, wanted):
+    """Return whether a watch is confirmed within 20 s, and the troubles that it is told."""
+    chunks = await watches_of(region).open("now", wanted, is_frequent=True)
+    received = b""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(20), contextlib.aclosing(chunks):
+            async for chunk in chunks:
+                received += chunk
+    lines = [json.loads(line) for line in received.splitlines() if line]
+    troubles = {line["trouble"] for line in lines if "trouble" in line}
+    return any(line.get("current_for_s") for line in lines), troubles
+
+
+@simulated
+async def test_an_entity_that_is_too_large_to_publish_is_named_to_its_own_watches_only():
+    region = await new_region()
+    spec = merged_spec(SETTINGS)
+    region.cluster.create(replace(spec, settings={**spec.settings, "max.message.bytes": "1000"}))
+    await region.restart()
+    region.write(put("vm-1"), put("job-1"))
+    await pause_s(1)
+    region.write(put("vm-1", json.dumps({"x": "x" * 1_000})))
+    await pause_s(1)
+
+    for wanted in (Filter(), Filter("vm-"), Filter(entity_type="vm")):
+        is_confirmed, (trouble,) = await progress_of(region, wanted)
+        assert not is_confirmed
+        assert "entity 'vm-1' has 1," in trouble
+    for wanted in (Filter("job-"), Filter(entity_type="rack")):
+        assert await progress_of(region, wanted) == (True, set())
+    region.write(put("vm-1"))
+    await pause_s(1)
+    assert await progress_of(region, Filter()) == (True, set())

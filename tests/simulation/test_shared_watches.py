@@ -45,7 +45,11 @@ class Fleet:
         await pause_s(1)
         region.node.kill()
         del region.cluster.append  # it checks the records of a publisher
-        region.node.merged.to_json = lambda: {"publishing": PARTITIONS, "behind_s": 0}
+        region.node.merged.to_json = lambda: {
+            "publishing": PARTITIONS,
+            "behind_s": 0,
+            "left_out": 0,
+        }
         self.cluster, self.watches = region.cluster, watches_of(region)
         self._monkeypatch.setattr(MemoryLog, "open_batches", self._open)
         for vm, host in zip(VMS, HOSTS * 3, strict=True):

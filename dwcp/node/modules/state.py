@@ -40,6 +40,7 @@ from streams.web.server.forwarding import KNOWN_S
 from streams.web.state.global_keys import GlobalKeys
 from streams.web.state.ownership import OwnershipCheck
 from streams.web.state.routes import StateRoutes
+from streams.web.tables import left_out_of_merged
 from streams.worker.app import follow_assignment
 
 log = structlog.get_logger(__name__)
@@ -80,11 +81,11 @@ class StateModule(Module):
         self._clear_text = ClearTextMonitor(self.view, node.membership.residency)
         is_framed = config.state.merged_framing == "confluent"
         framing = ids.own if ids and is_framed else None
-        self._merged = MergedTopic(manager, node.fail, framing, node.client)
+        self.merged = MergedTopic(manager, node.fail, framing, node.client)
         self.transactions = TransactionMonitor(config.region, node.log, lambda: manager.detours)
         self.producer: StateProducer
         self.global_keys: GlobalKeys
-        self.followers: list[Callable[[], None]] = [self._merged.follow_partitions]
+        self.followers: list[Callable[[], None]] = [self.merged.follow_partitions]
         self._node = node
         self._owners: Callable[[], Mapping[int, Owner]] = dict
         self._nodes: Callable[[], Mapping[str, Sequence[Owner]]] = dict
@@ -111,8 +112,8 @@ class StateModule(Module):
             settings = topics.TopicSettings(
                 state.partition_count, node.replication_factor, state.retention_hours
             )
-            await self._merged.start(topics.merged_spec(settings), state.round_ms / 1_000)
-        stack.push_async_callback(self._merged.close)
+            await self.merged.start(topics.merged_spec(settings), state.round_ms / 1_000)
+        stack.push_async_callback(self.merged.close)
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
@@ -130,7 +131,7 @@ class StateModule(Module):
         max_delay_s = max_snapshot_delay_s(state.retention_hours * 3_600)
         snapshots = SnapshotTimes(state.snapshot_interval_s, max_delay_s)
         add_agents(app, self.partitions, snapshots, node.fail)
-        follow_assignment(app, self._merged.assign)
+        follow_assignment(app, self.merged.assign)
         if ids := self._schema_ids:
             app.task(supervised(ids.run))
         app.task(supervised(self.transactions.run))
@@ -145,7 +146,8 @@ class StateModule(Module):
         app.task(supervised(routes.search.run))
         if state.merged_topic:
             survey = partial(forwarder.survey, STATUS, within_s=KNOWN_S)
-            source = Source(node.log, view, forwarder, survey, self._merged.to_json)
+            left_out = partial(left_out_of_merged, self.merged, forwarder)
+            source = Source(node.log, view, forwarder, survey, self.merged.to_json, left_out)
             routes.resumable = ResumableWatches(source)
         routes.add_to(server.web)
         self.global_keys = GlobalKeys(self.partitions, routes.writer, forwarder)
@@ -215,7 +217,7 @@ class StateModule(Module):
             "visible_ms": context.visible_ms.to_json(),
             "restored": self._restore_costs(),
             "clear_text": self._clear_text.to_json(),
-            "merged_topic": self._merged.to_json(),
+            "merged_topic": self.merged.to_json(),
             "merge_rules": self._merge_rules_json(),
         }
 
@@ -230,7 +232,7 @@ class StateModule(Module):
             yield Problem("state", ProblemKind.REGISTRY_UNAVAILABLE, severity, trouble)
         yield from self.transactions.problems()
         yield from view.staleness.problems(view.store.partitions, view.regions)
-        yield from self._merged.problems()
+        yield from self.merged.problems()
         waiting_s = {number: detour.waiting_s for number, detour in manager.detours.items()}
         yield from manager.context.detours.problems(view.store.partition_count, waiting_s)
         yield from manager.context.recent_letters.problems()

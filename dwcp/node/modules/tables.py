@@ -25,6 +25,7 @@ class TablesModule(Module):
 
     def __init__(self, node: Node, state: StateModule, erasures: Ledger) -> None:
         self._node = node
+        self._merged = state.merged
         self._inputs = TableInputs(erasures, node.settings, node.row_rules.is_copy)
         round_s = node.config.state.round_ms / 1_000
         self.tables = Tables(
@@ -58,7 +59,7 @@ class TablesModule(Module):
         app.task(supervised(self.tables.run))
         app.task(supervised(self.tables.watch_letters))
         app.task(supervised(self._replays.run))
-        add_routes(server.web, self.tables, server.forwarder)
+        add_routes(server.web, self.tables, self._merged, server.forwarder)
 
     def announce(self, member: Member) -> Member:
         """See `Module`."""

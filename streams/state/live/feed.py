@@ -53,7 +53,7 @@ class _Goal(NamedTuple):
     positions: dict[TopicWatch, Position]
     asked_s: float
     current_until_s: float
-    trouble: str
+    report: PublishersReport
 
 
 class Feed:
@@ -128,7 +128,8 @@ class Feed:
         for watch in goal.positions:
             if watch not in audience.watches or not watch.has_room.is_set():
                 continue
-            if goal.current_until_s > goal.asked_s:
+            outdated = goal.report.outdated_for(watch.filter)
+            if goal.current_until_s > goal.asked_s and not outdated:
                 watch.confirm(goal.current_until_s)
             has_news = not watch.is_filled and (goal.is_filled or not watch.is_impatient)
             if is_report_due or has_news:
@@ -136,7 +137,8 @@ class Feed:
                 watch.position.complete_s = goal.ends.asked_s
                 watch.position.retention_s = goal.ends.retention_s
                 watch.is_filled |= goal.is_filled
-                watch.queue_progress(is_caught_up=watch.is_filled, trouble=goal.trouble)
+                trouble = goal.report.trouble or outdated
+                watch.queue_progress(is_caught_up=watch.is_filled, trouble=trouble)
 
     def is_behind(self, cursors: Iterable[Cursor]) -> bool:
         """Tell whether it has yet to reach some cursors in any partition."""
@@ -228,14 +230,12 @@ class Feed:
         # Copies, because the watches may pass the ends before those arrive.
         positions = {watch: replace(watch.position) for watch in watches}
         was_filled = all(watch.is_filled for watch in watches)
-        report = PublishersReport()
-        if frequent or not was_filled:
-            report = await self._source.ask_publishers()
+        report = await self._source.ask_publishers()
         lag_s = report.lag_s
         current_until_s = -math.inf if lag_s is None else asked_s - lag_s + CURRENT_S
         ends = await self._ask_for_ends(frequent)
         is_filled = was_filled or lag_s is not None
-        return _Goal(ends, is_filled, positions, asked_s, current_until_s, report.trouble)
+        return _Goal(ends, is_filled, positions, asked_s, current_until_s, report)
 
     async def _ask_for_ends(self, frequent: list[TopicWatch]) -> TopicEnds:
         """Send the `frequent` watches away meanwhile, if only this node has lost Kafka."""

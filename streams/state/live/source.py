@@ -26,6 +26,7 @@ from streams.state.crdt.documents import parse_value
 from streams.state.live.positions import Cursor, Position, PositionExpiredError, hash_of
 from streams.state.merged.records import entity_id_of, version_of
 from streams.state.partitions.view import StateView
+from streams.state.queries.filters import Filter
 from streams.state.queries.watch_index import EntityChange
 from streams.topics import MERGED
 from transport.aio.shared_question import SharedQuestion
@@ -51,10 +52,21 @@ class PublishersReport(NamedTuple):
     Attributes:
         lag_s: How far it is behind; None unless it has all of their entities.
         trouble: Why it lacks some; empty if no owner knows a cause.
+        left_out: The entities whose records are outdated, as `GET /tables/left-out` gives them.
+        has_unnamed: There are more of those, as at a node of 0.8.0, which names none.
     """
 
     lag_s: float | None = None
     trouble: str = ""
+    left_out: Sequence[Mapping[str, str]] = ()
+    has_unnamed: bool = False
+
+    def outdated_for(self, wanted: Filter) -> str:
+        """Return why a watch may show a false value however far it reads; empty if it cannot."""
+        for row in self.left_out:
+            if "type" in row and wanted.selects(row["entity"], row["type"]):
+                return f"{MERGED} is outdated: entity {row['entity']!r} {row['reason']}"
+        return f"{MERGED} has outdated entities: see `dwcp status`" if self.has_unnamed else ""
 
 
 class TopicEnds(NamedTuple):
@@ -111,6 +123,7 @@ class Source:
         siblings: The region's other nodes.
         survey: Asks them.
         status: Returns this node's `merged_topic` of `/status`.
+        ask_left_out: Returns the answer of `GET /tables/left-out` for the topic.
 
     Attributes:
         ends: Asks Kafka; raises LogError.
@@ -123,6 +136,7 @@ class Source:
         siblings: Siblings,
         survey: StatusSurvey,
         status: Callable[[], Mapping[str, Any] | None],
+        ask_left_out: Callable[[], Awaitable[Mapping[str, Any]]],
     ) -> None:
         self.region = view.region
         self._log = log_
@@ -130,6 +144,7 @@ class Source:
         self._siblings = siblings
         self._survey = survey
         self._status = status
+        self._ask_left_out = ask_left_out
         self.ends = SharedQuestion(self._ask_for_ends)
 
     async def ask_publishers(self) -> PublishersReport:
@@ -138,7 +153,10 @@ class Source:
         if own := self._status():
             statuses.append(own)
         if self._cover_topic(statuses):
-            return PublishersReport(max(float(status["behind_s"]) for status in statuses))
+            lag_s = max(float(status["behind_s"]) for status in statuses)
+            count = sum(status["left_out"] for status in statuses)
+            rows = (await self._ask_left_out())["rows"] if count else []
+            return PublishersReport(lag_s, left_out=rows, has_unnamed=len(rows) < count)
         troubles = (text for status in statuses if status["waiting"] for text in status["troubles"])
         return PublishersReport(trouble=next(troubles, ""))
 

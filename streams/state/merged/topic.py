@@ -118,6 +118,13 @@ class MergedTopic:
             status["troubles"].append(_NOT_AGREED)
         return status
 
+    def left_out(self) -> Iterator[tuple[str, str | None, str]]:
+        """Yield id, type and reason for each key that is not written; a stranger's has no type."""
+        for publisher in self._publishers.by_partition.values() if self._publishers else ():
+            for entity_id, why in publisher.left_out.items():
+                entity = publisher.owned.state.read(entity_id)
+                yield entity_id, None if entity is None else entity.entity_type, why
+
     def follow_partitions(self) -> None:
         """Start and stop publishers, after the announced partitions have changed."""
         if self._publishers is not None:

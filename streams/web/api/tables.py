@@ -88,6 +88,8 @@ class LeftOutRow(TypedDict):
 
     entity: str
     reason: str
+    type: NotRequired[str]
+    """Of an entity of `dwcp.merged`"""
 
 
 class LeftOutRows(TypedDict):
@@ -128,7 +130,7 @@ REMOVE_TABLE: Final = Operation(
 LIST_LEFT_OUT: Final = Operation(
     "GET",
     "/tables/left-out",
-    "The rows of a table that cannot be published, and why",
+    "The rows of a table, or the entities of `dwcp.merged`, that cannot be published, and why",
     query=LeftOutQuery,
     answers={200: Answer(LeftOutRows), 404: refusal("`NotFound`")},
     shows=Shown.ENTITIES,

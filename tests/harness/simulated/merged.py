@@ -100,7 +100,7 @@ class MergedNode(StateNode):
 
     @property
     def merged(self):
-        return self.module("state")._merged
+        return self.module("state").merged
 
     @property
     def publishing(self):

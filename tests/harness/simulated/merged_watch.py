@@ -2,12 +2,14 @@
 
 import contextlib
 import json
+from functools import partial
 
 from connectors.memory import MemoryLog
 from streams.state.live.resumable import ResumableWatches
 from streams.state.live.source import Source
 from streams.state.queries.filters import Filter
 from streams.web.server.forwarding import Forwarder, Neighbours
+from streams.web.tables import left_out_of_merged
 
 
 async def no_others():
@@ -15,13 +17,14 @@ async def no_others():
 
 
 def watches_of(region):
-    node = region.node
+    node, forwarder = region.node, Forwarder(Neighbours())
     source = Source(
         MemoryLog(region.cluster),
         node.manager.view,
-        Forwarder(Neighbours()),
+        forwarder,
         no_others,
         node.merged.to_json,
+        partial(left_out_of_merged, node.merged, forwarder),
     )
     return ResumableWatches(source)
 
