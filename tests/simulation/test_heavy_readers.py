@@ -25,9 +25,10 @@ async def first_line(node, path):
         return json.loads(await response.content.readline())
 
 
-async def test_all_readers_of_a_version_share_one_rendering():
-    async with one_node(state={"merged_topic": False}) as node:
+async def test_all_readers_of_a_version_and_its_publisher_share_one_rendering():
+    async with one_node() as node:
         await node.write(insert("fleet", *MEMBERS))
+        await pause_s(2)
         paths = ["/watch", "/watch?where=/rack=r1"] * READERS
         watches = [await node.client.get(path) for path in paths]
         sorting = patch.object(reading, "sorted_members", wraps=reading.sorted_members)
@@ -36,6 +37,7 @@ async def test_all_readers_of_a_version_share_one_rendering():
                 await node.write(insert("fleet", *(f"x{number}" for number in range(count))))
                 lines = [json.loads(await watch.content.readline()) for watch in watches]
                 lines += [await first_line(node, "/state/fleet") for _ in range(READERS)]
+                await pause_s(2)
 
             expected = [*MEMBERS, "x0", "x1"][: len(MEMBERS) + count]
             assert [line["document"]["ids"] for line in lines] == [expected] * len(lines)
@@ -85,7 +87,7 @@ async def test_no_rendering_outlives_the_key_that_opened_it(tmp_path):
 
 
 async def test_renderings_are_bounded_and_freed():
-    async with one_node() as node:
+    async with one_node(state={"merged_topic": False}) as node:
         held = node.manager.view.renderings._versions
         await node.write(*(insert(f"fleet-{number}", *MEMBERS) for number in range(5)))
         with patch.object(renderings, "HELD_BYTES_MAX", 500_000):

@@ -1,7 +1,7 @@
 """Parses and writes documents as `json` does, several times faster. Pure."""
 
 import json
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 import orjson
@@ -40,3 +40,11 @@ def compact_text(value: Any) -> str:
         return orjson.dumps(value).decode()
     except orjson.JSONEncodeError:  # an integer beyond 64 bits, or too deep for it
         return json.dumps(value, separators=(",", ":"))
+
+
+def compact_texts(values: Sequence[Any]) -> list[str]:
+    """Return each value's `compact_text`."""
+    try:
+        return [*map(bytes.decode, map(orjson.dumps, values))]
+    except orjson.JSONEncodeError:
+        return [*map(compact_text, values)]

@@ -7,9 +7,9 @@ from schemas.ids import Version
 from schemas.registry import Record
 from streams.state.crdt import rules1
 from streams.state.crdt.bases import Base, Bases
-from streams.state.crdt.documents import compact_text, parse_value
+from streams.state.crdt.documents import compact_texts, parse_value
 from streams.state.crdt.entity import Entity
-from streams.state.crdt.field_types import CausalField, Field, Register, Write, shared
+from streams.state.crdt.field_types import CausalField, Field, Register, SlotKey, Write, shared
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.rules2 import CONTRIBUTION_TYPES
 from streams.state.crdt.rules2_types import Lifetime, Retired, Value
@@ -52,21 +52,25 @@ def entity_record(entity: Entity, vector: Mapping[str, int]) -> Record:
 
 
 def _typed_record(path: str, field: Field, vector: Mapping[str, int]) -> Record:
-    slots, kills = [], []
+    slots: list[Record] = []
+    kills = []
     if isinstance(field, CausalField):
-        for (member, region), (value, offset, index, _) in field.slots.items():
-            slots.append(_slot_record(member, region, offset, index, value))
+        slots = _slot_records(field.slots)
         for (member, region), offset in field.removals_beyond(vector):
             kills.append({"member": member, "region": region, "offset": offset})
     elif not field.is_removed or field.is_void:  # one slot for its value, or none for a removal
-        slots.append(_slot_record("void" if field.is_removed else "", "", 0, 0, field.value))
+        slots = _slot_records({("void" if field.is_removed else "", ""): (field.value, 0, 0, 0)})
     version = _version_record(field.version)
     return {"path": path, "type": field.name, "version": version, "slots": slots, "kills": kills}
 
 
-def _slot_record(member: str, region: str, offset: int, index: int, value: Any) -> Record:
-    text = compact_text(value)
-    return {"member": member, "region": region, "offset": offset, "index": index, "value": text}
+def _slot_records(slots: Mapping[SlotKey, tuple[Any, int, int, int]]) -> list[Record]:
+    """A large set spends its time here, so this makes no call of ours for each member."""
+    texts = compact_texts([slot[0] for slot in slots.values()])
+    return [
+        {"member": member, "region": region, "offset": slot[1], "index": slot[2], "value": text}
+        for (member, region), slot, text in zip(slots, slots.values(), texts, strict=True)
+    ]
 
 
 def _base_records(entity: Entity) -> Iterator[Record]:

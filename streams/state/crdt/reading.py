@@ -138,7 +138,9 @@ def build_on(value: Any, by_type: ByType) -> Any:
         if Excluded.name in by_type:
             texts -= by_type[Excluded.name].texts()
         members: Members = by_type[Members.name]
-        return sorted_members(texts | members.texts())
+        added = members.texts()
+        added |= texts  # a union would copy the large one
+        return sorted_members(added)
     if Sum.name in by_type and (is_empty or type(value) in (int, float)):
         return json_number(exact_sum(0 if is_empty else value, by_type[Sum.name].read()))
     return value

@@ -9,7 +9,6 @@ from connectors.log import Log, NewRecord, PartitionOffsets
 from schemas.errors import SchemaRegistryError
 from schemas.safe_text import safe_text
 from streams.state.crdt.entity import Entity
-from streams.state.crdt.field_types import Merges
 from streams.state.merged.comparison import Comparison
 from streams.state.merged.output import Contents, LeftOutError
 from streams.state.merged.records import (
@@ -20,6 +19,7 @@ from streams.state.merged.records import (
     merged_value,
 )
 from streams.state.partitions.owning.partition import OwnedPartition
+from streams.state.partitions.view import StateView
 from streams.state.records.own_schemas import OwnSchemas
 from streams.state.snapshots.format import MergedNote
 from streams.topics import MERGED
@@ -31,7 +31,7 @@ class EntityOutput:
     Args:
         log_: The region's Kafka.
         owned: The partition.
-        merges: The services' own merge functions.
+        view: Has the services' own merge functions, and what readers have rendered.
         framing: Has the schema id, if records begin with one.
         prepared: From before the takeover; it listens to the entities until it is used.
         encryption: Knows the key-spaces whose clear text the topic's readers must not get.
@@ -43,7 +43,7 @@ class EntityOutput:
         self,
         log_: Log,
         owned: OwnedPartition,
-        merges: Merges,
+        view: StateView,
         framing: OwnSchemas | None,
         prepared: Comparison | None,
         encryption: Encryption | None,
@@ -51,7 +51,8 @@ class EntityOutput:
         self._log = log_
         self._owned = owned
         self._state = owned.state
-        self._merges = merges
+        self._merges = view.merges
+        self._rendered = None if view.opened else view.document  # readers get it decrypted
         self._framing = framing
         self._encode = framing.frame_merged if framing else encode_value
         self._prepared = prepared
@@ -119,11 +120,12 @@ class EntityOutput:
         if entity is None or not entity.is_visible:
             return (merged_record(entity_id, self._state.expiry.absence(entity), version),)
         try:
-            value = merged_value(entity, version, self._merges, self._encode)
+            document = document_text(entity, self._merges, self._rendered)
+            value = merged_value(entity, version, document, self._encode)
         except (TypeError, ValueError, RecursionError) as error:
             raise LeftOutError(f"is no JSON ({safe_text(error)}): correct state.merges") from error
         is_encrypted = self._encryption is not None and self._encryption.covers(entity_id)
-        if is_encrypted and is_clear_merged(document_text(entity, self._merges)):
+        if is_encrypted and is_clear_merged(document):
             raise LeftOutError("has clear text in an encrypted key-space: put it again at a node")
         return (merged_record(entity_id, value, version),)
 

@@ -33,6 +33,8 @@ _to_json: Final = json.JSONEncoder(separators=(",", ":"), allow_nan=False).encod
 
 Encode = Callable[[Record], bytes]
 """Makes a record's value of a `MergedEntity`; equal records must give equal bytes."""
+Rendered = Callable[[Entity], object]
+"""Returns what `Entity.materialise` does with the same merges, and decrypts nothing."""
 
 
 def encode_value(merged: Record) -> bytes:
@@ -40,7 +42,7 @@ def encode_value(merged: Record) -> bytes:
     return encode_event("MergedEntity", merged)
 
 
-def document_text(entity: Entity, merges: Merges) -> str:
+def document_text(entity: Entity, merges: Merges, rendered: Rendered | None = None) -> str:
     """Return the document of a visible entity as readers without keys see it, or its parts.
 
     Raises:
@@ -50,16 +52,18 @@ def document_text(entity: Entity, merges: Merges) -> str:
         return entity.document
     merge = merges.get(entity.entity_type)
     dump = compact_text if merge is None else _to_json
-    return dump(in_parts(entity, merge) or entity.materialise(merge))
+    if parts := in_parts(entity, merge):
+        return dump(parts)
+    return dump(entity.materialise(merge) if rendered is None else rendered(entity))
 
 
-def merged_value(entity: Entity, version: int, merges: Merges, encode: Encode) -> bytes:
-    """Return the value of a visible entity's record; raises what `document_text` does."""
+def merged_value(entity: Entity, version: int, document: str, encode: Encode) -> bytes:
+    """Return the value of a visible entity's record, given its `document_text`."""
     return encode(
         {
             "entity_id": entity.entity_id,
             "entity_type": entity.entity_type,
-            "document": document_text(entity, merges),
+            "document": document,
             "version": version,
         }
     )
@@ -150,7 +154,7 @@ class TopicContents:
         if version < 0:
             return False
         try:
-            value = merged_value(entity, version, merges, encode)
+            value = merged_value(entity, version, document_text(entity, merges), encode)
         except (TypeError, ValueError, RecursionError):  # reported when it is to be written
             return False
         return xxhash.xxh3_64_intdigest(value) == value_hash

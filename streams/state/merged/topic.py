@@ -142,8 +142,8 @@ class MergedTopic:
 
     def _output_of(self, owned: OwnedPartition) -> EntityOutput:
         prepared = self._prepared.pop(owned.state, None)
-        merges, encryption = self._manager.view.merges, self._manager.context.encryption
-        return EntityOutput(self._log, owned, merges, self._framing, prepared, encryption)
+        view, encryption = self._manager.view, self._manager.context.encryption
+        return EntityOutput(self._log, owned, view, self._framing, prepared, encryption)
 
     async def _prepare(self, state: PartitionState) -> None:
         """Compare a preloaded partition with the topic; raises `LogError`."""
