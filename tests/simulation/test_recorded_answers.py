@@ -25,6 +25,9 @@ CORRECTIONS = {
     r"POST /mirror/drill; forwarded; .*": "200 x-ndjson",
     # Only browsers got the console.
     r"GET /; .*; 200": "200 html",
+    # Another region got what may hold clear text of an encrypted key-space.
+    r"GET /((state|watch|entities|tables/left-out)[ ?;]|kv|deadletters).*"
+    r"from west; .*": "403 Residency",
 }
 # The keys that are gone: a pattern for `EXAMPLE`, and their paths in the body.
 REMOVALS = {
