@@ -13,11 +13,12 @@ from connectors.log import TopicDescription
 from schemas.errors import LogError
 from schemas.safe_text import safe_text
 from streams import topics
+from streams.lifted_retention import RETENTION, lifted_hours
 
 Described = TopicDescription | LogError | None
 """A result of `Log.inspect_topics`; None for a topic that was missing."""
 
-_RETENTION: Final = "retention.ms"
+_LATE_TRIM_S: Final = 3_600  # several rounds
 _MARGIN: Final = 13 / 12  # for clocks that differ, and for copies that lag
 _LAST_DATE_S: Final = 253_402_300_799  # the end of the year 9999
 
@@ -53,8 +54,16 @@ def expiry(name: str, topic: Described, now_s: float, *, is_replaced: bool) -> R
         return _compaction_expiry(name, topic, now_s, is_replaced=is_replaced)
     if "delete" not in in_force:
         return RemovalDate(None, f"the topic's {POLICY} removes nothing")
-    # Kafka deletes a segment when its newest record has expired.
-    return _after(topic, (_RETENTION, SEGMENT), now_s)
+    # Kafka deletes a segment when its newest record has expired, or is trimmed.
+    if hours := _trimmed_hours(name, topic):
+        return _after(topic, (SEGMENT,), now_s + hours * 3_600)
+    return _after(topic, (RETENTION, SEGMENT), now_s)
+
+
+def is_trim_late(name: str, topic: Described, oldest_age_s: float) -> bool:
+    """Tell whether nodes should have deleted a partition's first record long ago."""
+    hours = _trimmed_hours(name, topic)
+    return hours is not None and oldest_age_s > hours * 3_600 + _LATE_TRIM_S
 
 
 def latest_s(times_s: Iterable[int | None]) -> int | None:
@@ -73,6 +82,13 @@ def compaction_s(topic: Described) -> float:
     """Return how long after a record Kafka has to compact it; without a limit, `segment_s`."""
     lag_s = _limit_s(topic, MAX_LAG)
     return _MARGIN * lag_s if lag_s < math.inf else segment_s(topic)
+
+
+def _trimmed_hours(name: str, topic: Described) -> int | None:
+    """Return after how long nodes trim a topic; they trim no mirror's copy of it."""
+    if name in topics.APPLIED and isinstance(topic, TopicDescription):
+        return lifted_hours(topic)
+    return None
 
 
 def _compaction_expiry(

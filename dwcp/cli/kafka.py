@@ -222,6 +222,7 @@ def acls(region: str | None, user: str, *, service: bool, as_json: bool, **copyi
         copying_access,
         node_access,
         producer_access,
+        retention_access,
         service_log_access,
         table_access,
         table_reader_access,
@@ -231,7 +232,10 @@ def acls(region: str | None, user: str, *, service: bool, as_json: bool, **copyi
     if (region is None) != service:
         raise click.UsageError("give either --region or --service")
     merged_topic = copying.pop("merged_topic")
-    wanted = producer_access(merged_topic=merged_topic) if region is None else node_access(region)
+    if region is None:
+        wanted = producer_access(merged_topic=merged_topic)
+    else:
+        wanted = [*retention_access(), *node_access(region)]
     tables = _tables_of(copying.pop("tables"), copying.pop("config_path"))
     wanted += table_reader_access(tables) if region is None else table_access(tables)
     trims_logs = copying.pop("trim_logs")

@@ -140,8 +140,8 @@ class StateConfig(Section):
     retention_hours: int = Field(
         168,
         ge=1,
-        description="retention of the state topics; a region that is down for longer needs a "
-        "state transfer",
+        description="how long the state topics keep a change that a snapshot holds; a peer that is "
+        "away for longer takes a state transfer",
     )
     merges: dict[str, str] = Field(
         {}, description="merge function (module:function) for concurrent fields, by entity type"

@@ -24,9 +24,11 @@ from schemas.amendments import SWITCH
 from schemas.errors import ConfigError, LogError, LogUnavailableError
 from schemas.levels import OWN_LEVEL
 from streams.federation.levels import START
+from streams.lifted_retention import RETENTION
 from streams.security.audit import write_act
 from streams.security.kafka_access import node_access
 from streams.topics import (
+    APPLIED,
     AUDIT,
     BASELINES,
     MIRROR,
@@ -134,7 +136,7 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection
     # old ones, and no setting would fit both.
     old_specs = [spec for spec in specs if spec.name in existing]
     new_specs = [spec for spec in specs if spec not in old_specs]
-    await _create(log_, old_specs)
+    await _create(log_, [*map(_with_any_retention, old_specs)])
     await _create(log_, [spec for spec in new_specs if spec.name != STATE])
     # Last, so that a producer which waits for this topic has no time to overtake the switch.
     await _create(log_, [spec for spec in new_specs if spec.name == STATE])
@@ -149,6 +151,13 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection
     if config.compliance:
         check_kafka(actual_copies, await log_.quotas())
     return config.state.replication_factor or actual_copies
+
+
+def _with_any_retention(spec: TopicSpec) -> TopicSpec:
+    """Leave the retention of an existing state topic to status, because nodes lift it."""
+    if spec.name not in APPLIED:
+        return spec
+    return replace(spec, settings={k: v for k, v in spec.settings.items() if k != RETENTION})
 
 
 async def _create(log_: KafkaLog, specs: Sequence[TopicSpec]) -> None:

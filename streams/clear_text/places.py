@@ -4,13 +4,14 @@ from collections import defaultdict
 from typing import Any
 
 from connectors.log import LogRecord
-from streams.cleanup_times import Described, expiry
+from streams.cleanup_times import Described, RemovalDate, expiry, is_trim_late
 
 
 class _Place:
     def __init__(self) -> None:
         self.record_count = 0
         self.last_offset = 0
+        self.first_ms: int | None = None
         self.newest_ms = 0
         self.unreplaced_keys: set[bytes | None] = set()
 
@@ -31,6 +32,8 @@ class Places:
     def take(self, partition: int, record: LogRecord, *, is_wanted: bool) -> None:
         """Take a partition's next record."""
         place = self._places[partition]
+        if place.first_ms is None:
+            place.first_ms = record.record_time_ms
         place.newest_ms = max(place.newest_ms, record.record_time_ms)
         if is_wanted:
             place.record_count += 1
@@ -48,13 +51,14 @@ class Places:
                 "partition": partition,
                 "records": place.record_count,
                 "last_offset": place.last_offset,
-                **expiry(
-                    self.topic,
-                    described,
-                    max(now_s, place.newest_ms / 1_000),
-                    is_replaced=not place.unreplaced_keys,
-                )._asdict(),
+                **self._date(place, described, now_s)._asdict(),
             }
             for partition, place in sorted(self._places.items())
             if place.record_count
         ]
+
+    def _date(self, place: _Place, described: Described, now_s: float) -> RemovalDate:
+        if is_trim_late(self.topic, described, now_s - (place.first_ms or 0) / 1_000):
+            return RemovalDate(None, "nodes have not deleted its expired records: see dwcp status")
+        latest_s = max(now_s, place.newest_ms / 1_000)
+        return expiry(self.topic, described, latest_s, is_replaced=not place.unreplaced_keys)

@@ -119,8 +119,8 @@ class ProblemKind(StrEnum):
     TOPIC_UNWRITTEN = auto()
     """MirrorMaker's heartbeats or checkpoints cannot be written."""
     RETENTION_RISK = auto()
-    """Warning: Retention may delete uncopied records within 6 hours, or the settings of one of
-    DWCP's topics could lose records or keep erased ones."""
+    """Warning: Retention may delete uncopied records within 6 hours, or one of DWCP's topics
+    could lose records or keep erased ones."""
     SOURCE_DOWN = auto()
     """No broker of a source answers."""
     SOURCE_UNVERIFIED = auto()

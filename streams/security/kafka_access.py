@@ -42,6 +42,11 @@ def node_access(region: str, group_id: str = "") -> list[Access]:
     ]
 
 
+def retention_access() -> list[Access]:
+    """Return what a node needs to delete old changes in place of Kafka. It starts without."""
+    return [Access("topic", name, ("DELETE", "ALTER_CONFIGS")) for name in topics.APPLIED]
+
+
 def merged_grant(client: Mapping[str, Any]) -> str:
     """Return the command that lets a node with these Kafka client settings write `dwcp.merged`."""
     is_anonymous = client.get("security_protocol") == "PLAINTEXT"

@@ -26,6 +26,8 @@ the same records have the same entities, and no change is lost, because of these
     resets writes that it had not seen. `Amender.apply`, `RecordApplier._apply_own_first`
 11. Whoever has applied a change also has its amendments, at least in the overlay. Otherwise readers
     get a document that nobody wrote. `PartitionState.shown`, `ReviewQueue.take`, `Previews`
+12. No record is deleted that the next owner would read. Otherwise a region that was off for longer
+    than the retention loses changes. `RetentionLifter`, `PartitionTrimmer`
 
 They hold while Kafka keeps what it has acknowledged. `Maintenance.watch_logs` stops a partition
 when it has not, and `ForkCheck` when only a peer can tell. Anti-entropy (`repair`) finds and

@@ -8,7 +8,12 @@ from click.testing import CliRunner
 
 from connectors.kafka.admin.access import Access, named
 from dwcp.cli import main
-from streams.security.kafka_access import merged_grant, node_access, producer_access
+from streams.security.kafka_access import (
+    merged_grant,
+    node_access,
+    producer_access,
+    retention_access,
+)
 from streams.topics import TopicSettings, log_specs, merged_spec, topic_specs
 from tests.harness.acl_table import documented_access
 
@@ -22,7 +27,7 @@ def test_every_topic_of_a_region_is_in_the_list() -> None:
 
 @pytest.mark.parametrize(
     ("role", "needed"),
-    [("node", access) for access in node_access("eu-west")]
+    [("node", access) for access in (*retention_access(), *node_access("eu-west"))]
     + [("service", access) for access in producer_access(merged_topic=True)],
     ids=str,
 )
@@ -42,13 +47,12 @@ def test_the_command_prints_lines_for_kafka_s_own_tool_and_json() -> None:
     lines = CliRunner().invoke(main, words).stdout.splitlines()
     (answer,) = CliRunner().invoke(main, [*words, "--json"]).stdout.splitlines()
 
-    assert len(lines) == len(node_access("eu-west"))
+    wanted = [*retention_access(), *node_access("eu-west")]
+    assert len(lines) == len(wanted)
     assert all("--allow-principal User:node --operation " in line for line in lines)
     assert any("--operation DescribeConfigs" in line for line in lines), "as the tool spells it"
     assert lines[-1].endswith("--transactional-id dwcp-eu-west- --resource-pattern-type prefixed")
-    assert [one["name"] for one in json.loads(answer)["acls"]] == [
-        one.name for one in node_access("eu-west")
-    ]
+    assert [one["name"] for one in json.loads(answer)["acls"]] == [one.name for one in wanted]
     service = CliRunner().invoke(main, ["kafka", "acls", "--service", "--user", "s"]).stdout
     assert len(service.splitlines()) == len(producer_access())
 
@@ -88,7 +92,8 @@ def test_delete_is_listed_only_for_trimming(flag: str, prefixes: list[str]) -> N
     acls = json.loads(CliRunner().invoke(main, [*words, flag]).stdout)["acls"]
 
     assert "dwcp.wal." in [acl["name"] for acl in acls]
-    assert [acl["name"] for acl in acls if "DELETE" in acl["operations"]] == prefixes
+    deletable = [acl["name"] for acl in acls if "DELETE" in acl["operations"]]
+    assert deletable == ["dwcp.state", "dwcp.replica.state", *prefixes]
 
 
 def test_a_region_that_only_trims_copies_may_save_their_stranded_entries() -> None:

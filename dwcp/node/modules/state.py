@@ -10,7 +10,7 @@ from typing import Final
 import structlog
 
 from connectors.producer import ProducerSettings, StateProducer
-from connectors.supervisor import supervised
+from connectors.supervisor import running, supervised
 from dwcp.node.health.headroom import StateShare
 from dwcp.node.heap import Heap
 from dwcp.node.merges import load_merges
@@ -31,6 +31,8 @@ from streams.state.partitions.owning.manager import PartitionManager, StateSetti
 from streams.state.partitions.owning.transaction_monitor import TransactionMonitor
 from streams.state.records.schema_ids import SchemaIds
 from streams.state.repair.digests import PeerDigests, digest_json
+from streams.state.retention.lifting import RetentionLifter
+from streams.state.retention.trimming import Trimming
 from streams.state.snapshots.pacing import max_snapshot_delay_s
 from streams.web.api.node import STATUS
 from streams.web.console import Sources
@@ -83,6 +85,9 @@ class StateModule(Module):
         framing = ids.own if ids and is_framed else None
         self.merged = MergedTopic(manager, node.fail, framing, node.client)
         self.transactions = TransactionMonitor(config.region, node.log, lambda: manager.detours)
+        hours, bootstrap = config.state.retention_hours, node.client["bootstrap_servers"]
+        self._lifter = RetentionLifter(node.log, node.levels, hours, bootstrap)
+        self._trimming = Trimming(manager)
         self.producer: StateProducer
         self.global_keys: GlobalKeys
         self.followers: list[Callable[[], None]] = [self.merged.follow_partitions]
@@ -114,6 +119,8 @@ class StateModule(Module):
             )
             await self.merged.start(topics.merged_spec(settings), state.round_ms / 1_000)
         stack.push_async_callback(self.merged.close)
+        if state.enabled:  # before the first write, and only where somebody will trim
+            await stack.enter_async_context(running([self._lifter.run]))
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
@@ -135,6 +142,7 @@ class StateModule(Module):
         if ids := self._schema_ids:
             app.task(supervised(ids.run))
         app.task(supervised(self.transactions.run))
+        app.task(supervised(self._trimming.run))
         app.task(supervised(self._clear_text.run))
         residency, lease = node.membership.residency, node.membership.lease
         app.task(supervised(partial(tell_producers, node.log, residency, lease)))
@@ -231,6 +239,8 @@ class StateModule(Module):
         if self._schema_ids and (trouble := self._schema_ids.own.trouble):
             yield Problem("state", ProblemKind.REGISTRY_UNAVAILABLE, severity, trouble)
         yield from self.transactions.problems()
+        yield from self._lifter.problems
+        yield from self._trimming.problems()
         yield from view.staleness.problems(view.store.partitions, view.regions)
         yield from self.merged.problems()
         waiting_s = {number: detour.waiting_s for number, detour in manager.detours.items()}

@@ -30,6 +30,7 @@ from streams.security.kafka_access import (
     copying_access,
     node_access,
     producer_access,
+    retention_access,
     service_log_access,
     table_access,
     trimming_access,
@@ -93,7 +94,7 @@ async def test_a_node_does_all_its_work_with_exactly_the_rights_we_list(
     kafka: SecuredKafka, tmp_path: Path, password: Path
 ) -> None:
     """It creates its topics, folds, writes snapshots and letters; and asks over HTTP, too."""
-    await kafka.allow(node_access(REGION))
+    await kafka.allow([*retention_access(), *node_access(REGION)])
     token = tmp_path / "token"
     token.write_text(TOKEN)
     node = NodeProcess("eu-west-1", tmp_path / "node")
@@ -126,6 +127,7 @@ async def test_a_node_does_all_its_work_with_exactly_the_rights_we_list(
         eventually(lambda: any(stock.read(topics.SNAPSHOTS).values()), "a snapshot")
         eventually(lambda: any(stock.read(topics.DEADLETTER).values()), "a letter")
         await until(is_healthy, 60, "health")
+        assert stock.settings(topics.STATE)["retention.ms"] == "9000000000168"
         with pytest.raises(NodeError, match="Bearer"):
             await get_json(node.url, "/status")
     finally:
@@ -155,7 +157,7 @@ async def test_a_table_names_each_missing_permission_and_needs_no_others(
     stock.create("orders")
     stock.write("orders", [(b"ann", b'{"n":1}')])
     reading, writing = table_access(["orders"])
-    await kafka.allow(node_access(REGION))
+    await kafka.allow([*retention_access(), *node_access(REGION)])
     node = NodeProcess("eu-west-1", tmp_path / "node")
     config = {"region": REGION, "kafka": kafka.config(password), "link": {"plain": True}}
     try:
@@ -181,7 +183,8 @@ async def test_the_merged_topic_waits_for_its_right_and_holds_nothing_up(
         merged = (await get_json(node.url, "/status"))["merged_topic"]
         return bool(merged["written"] and not merged["waiting"] and not merged["troubles"])
 
-    await kafka.allow([one for one in node_access(REGION) if one.name != topics.MERGED])
+    others = [one for one in node_access(REGION) if one.name != topics.MERGED]
+    await kafka.allow([*retention_access(), *others])
     node = NodeProcess("eu-west-1", tmp_path / "node")
     config = {"region": REGION, "kafka": kafka.config(password), "link": {"plain": True}}
     state = {"partition_count": PARTITIONS}

@@ -47,6 +47,7 @@ from streams.state.partitions.owning.log_checks import LogChecks
 from streams.state.partitions.owning.notes import OwnerNotes
 from streams.state.partitions.owning.recovery import RecoveryReplay
 from streams.state.partitions.owning.snapshot_taker import SnapshotTaker
+from streams.state.partitions.owning.trimmer import PartitionTrimmer
 from streams.state.records.pauses import Pause
 from streams.state.snapshots.loading import SnapshotLoad, load_snapshot
 from streams.state.snapshots.previews import PreviewKey
@@ -83,6 +84,7 @@ class OwnedPartition:
         notes: Keep other features' progress for the next owner.
         cleaner: Expires entities, and collects garbage.
         checks: Stop the partition if Kafka has lost what was applied.
+        trimmer: Deletes the old records that the snapshot holds.
     """
 
     def __init__(
@@ -125,6 +127,7 @@ class OwnedPartition:
         self.notes = OwnerNotes(core, amender)
         self.cleaner = PartitionCleaner(core, amender)
         self.checks = LogChecks(core)
+        self.trimmer = PartitionTrimmer(core, self._applier, self.detours)
         self._snapshot_taker = SnapshotTaker(core, self._applier, amender, detour, self.checks)
 
     # Its beginning and its end
