@@ -64,8 +64,9 @@ def join_regions(views: Sequence[Json]) -> Json:
         if link["from"] == view["region"] or link["from"] not in heard
     }
     for link in (link for view in views for link in view["links"]):
-        if "delay_ms" in link:  # only the end that receives can tell
-            ends = (link["from"], link["to"])
+        ends = (link["from"], link["to"])
+        # Only the end that receives can tell. It may still list a link that the other has dropped.
+        if "delay_ms" in link and ends in links:
             links[ends] = links[ends] | {"delay_ms": link["delay_ms"]}
             is_late = (link["delay_ms"] or 0.0) >= BEHIND_S * 1_000
             if is_late and links[ends]["state"] == "up":
