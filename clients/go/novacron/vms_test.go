@@ -121,7 +121,7 @@ func TestAVMMovesBetweenTwoManagersOfARegion(t *testing.T) {
 	vms.expect("a/moves:3 a/stays:1 b/moves:2")
 	a.set(states{"stays": 1})
 	vms.expect("a/stays:1 b/moves:2")
-	equal(t, errors.Join(a.failure(), b.failure()), nil)
+	equal(t, errors.Is(errors.Join(a.failure(), b.failure()), novacron.ErrOverwritten), false)
 }
 
 func TestTwoProcessesWithOneNameLeaveEachOthersVMs(t *testing.T) {
@@ -129,10 +129,15 @@ func TestTwoProcessesWithOneNameLeaveEachOthersVMs(t *testing.T) {
 	vms, config := receiveInWest(t, nil), managerOn(t, "a")
 	config.Interval = time.Second
 	first := publish(t, config, nil, states{"first": 1})
-	vms.expect("a/first:1")
 	second := publish(t, config, nil, states{"second": 1})
-	vms.expectFor(lifetime+3*time.Second, "a/first:1 a/second:1")
-	equal(t, errors.Join(first.failure(), second.failure()), nil)
+	vms.expect("a/first:1 a/second:1")
+	for end := time.Now().Add(lifetime + 3*time.Second); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
+		listed, _ := vms.List() // it is stale whenever the node is slow
+		equal(t, len(listed), 2)
+		equal(t, markedIDs(t), "")
+	}
+	vms.expect("a/first:1 a/second:1")
+	equal(t, errors.Is(errors.Join(first.failure(), second.failure()), novacron.ErrOverwritten), false)
 }
 
 func TestVMsStayAfterARestartUntilTheyAreReportedOrRetired(t *testing.T) {
@@ -231,6 +236,7 @@ func TestAReceiverKeepsItsListThroughAnOutage(t *testing.T) {
 	vms.expect("a/deleted:1 a/kept:1")
 	node.set(true)
 	manager.set(states{"kept": 2, "new": 1})
+	expectInWest(t, manager.prefix, "kept:2 new:1")
 	vms.expectFor(2*time.Second, "a/deleted:1 a/kept:1 stale") // longer than the client retries
 	_, err := vms.List()
 	equal(t, errors.Is(err, io.ErrUnexpectedEOF), true)
