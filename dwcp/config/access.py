@@ -145,7 +145,9 @@ class ServiceConfig(Section):
 
     token: SecretConfig = Field(SecretConfig(), description="its bearer token")
     key_spaces: tuple[str, ...] | None = Field(
-        None, description="the only key-spaces and logs that it may use; if unset, all"
+        None,
+        description="the only key-spaces and logs that it may use; if unset, all",
+        exclude_if=lambda names: names is None,  # shown as null, it would be refused as a slip
     )
 
     def problems_as(self, field: str) -> Iterator[ConfigError]:

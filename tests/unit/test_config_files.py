@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+import streams.worker.app  # noqa: F401 - importing Faust starts a process, which no unit test may do
 from dwcp.cli import main
 from dwcp.config.region import config_problems, flat_settings, load_config
 from dwcp.node.preparation import make_data_dir
@@ -255,3 +256,13 @@ def test_the_shown_configuration_of_a_lone_region_loads_and_stays_unlinked():
     path.write_text(CliRunner().invoke(main, ["config", "show", str(path)]).stdout)
 
     assert not load_config(path).is_linked
+
+
+def test_the_shown_configuration_loads_with_the_same_services():
+    tokens = "read_token: {env: READ}, write_token: {env: WRITE}"
+    services = "reports: {token: {env: A}}, billing: {token: {env: B}, key_spaces: [usage]}"
+    path = saved(f"web: {{{tokens}, services: {{{services}}}}}")
+    written = load_config(path).web.services
+    path.write_text(CliRunner().invoke(main, ["config", "show", str(path)]).stdout)
+
+    assert load_config(path).web.services == written
