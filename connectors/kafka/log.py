@@ -516,7 +516,7 @@ class KafkaLog:
             return await usual_replication_factor(self._cluster, topic)
 
     async def await_brokers(self, topic: str) -> None:
-        """Wait until `topic` exists, or can get its usual factor; raises `ConfigError` at last."""
+        """Wait until a missing `topic` can get its usual factor; raises `ConfigError` at last."""
         with mapped("count brokers"):
             await await_brokers(self._cluster, topic)
 

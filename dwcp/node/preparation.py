@@ -118,7 +118,7 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection
     existing = await log_.list_topics()
     if REGION in existing and (owner := await region_of(log_)):
         check_owner(config.region, owner)  # before anything is created or altered
-    if config.state.replication_factor is None:
+    if config.state.replication_factor is None and _model(existing) not in existing:
         await log_.await_brokers(_model(existing))
     specs = await own_specs(config, log_, names, existing)
     if specs[0].replication_factor == _PAIR:

@@ -18,16 +18,16 @@ class Cluster:
 
     def __init__(self, broker_count, factors, setting=None):
         self.brokers = dict.fromkeys(range(broker_count), ("127.0.0.1", 1))
-        self.topics = {}
         self._factors = factors
         self._setting = setting
 
     async def refresh(self, names):
+        topics = {}
         for name in names:
             code = 0 if name in self._factors else errors.UnknownTopicOrPartitionError.errno
             factor = self._factors.get(name)
-            self.topics[name] = SimpleNamespace(error_code=code, replication_factor=factor)
-        return self.topics
+            topics[name] = SimpleNamespace(error_code=code, replication_factor=factor)
+        return topics
 
     async def ask(self, _address, _request):
         entries = [("transaction.state.log.replication.factor", self._setting)]
@@ -51,9 +51,9 @@ async def test_the_factor_is_the_higher_of_brokers_and_transaction_log(cluster, 
     assert await usual_replication_factor(cluster, STATE) == factor
 
 
-async def test_only_a_first_start_waits_and_not_for_ever(monkeypatch):
+async def test_a_first_start_does_not_wait_for_ever(monkeypatch):
     monkeypatch.setattr(replication_factor, "BROKERS_WAIT_S", 0)
     async with asyncio.timeout(1):
-        await await_brokers(Cluster(1, {STATE: 3, TRANSACTIONS: 3}), STATE)
+        await await_brokers(Cluster(3, {TRANSACTIONS: 3}), STATE)
         with pytest.raises(ConfigError, match=r"only 2 of the 3 brokers .* start the others"):
             await await_brokers(Cluster(2, {TRANSACTIONS: 3}), STATE)

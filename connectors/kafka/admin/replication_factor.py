@@ -38,7 +38,7 @@ async def usual_replication_factor(cluster: Cluster, topic: str) -> int:
 
 
 async def await_brokers(cluster: Cluster, topic: str) -> None:
-    """Return once a topic exists, or enough brokers are up for its usual factor.
+    """Return once enough brokers are up to create a topic with its usual factor.
 
     Raises:
         ConfigError: They are not after `BROKERS_WAIT_S`.
@@ -47,7 +47,7 @@ async def await_brokers(cluster: Cluster, topic: str) -> None:
     deadline_s = loop.time() + BROKERS_WAIT_S
     while True:
         factor, count = await usual_replication_factor(cluster, topic), len(cluster.brokers)
-        if factor <= count or not cluster.topics[topic].error_code:
+        if factor <= count:
             return
         cause = f"only {count} of the {factor} brokers that Kafka's transaction log needs are up"
         remedy = "start the others, or set state.replication_factor"
