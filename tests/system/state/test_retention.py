@@ -67,6 +67,7 @@ async def test_a_change_of_eight_days_ago_outlasts_kafka_but_not_its_snapshot(re
         for _ in range(4):
             await owned.snapshot()
             await owned.trimmer.trim(dict.fromkeys(APPLIED, 7 * DAY_MS))
+        await owned.close()
         await manager.close()
 
         assert not await is_gone(STATE)
