@@ -98,7 +98,7 @@ class Fleet:
 
     def jobs(self, vms: Iterable[str]) -> list[Message]:
         """Create and delete one entity with a new id for each VM."""
-        changes = []
+        changes: list[Record] = []
         for _ in vms:
             job = f"jobs/{uuid(self._dice)}"
             changes += [
