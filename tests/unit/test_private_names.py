@@ -86,7 +86,7 @@ OURS = {
     "streams/ownership/io/rejoin.py": "",
     "streams/worker/faust_driver.py": "_has_room _create_member _as_record _is_round_small",
     "dwcp/faust/driver.py": "_unstored _unsent_records _refusal _settle _track _abandon"
-    " _wait_for_records",
+    " _wait_for_records _check_state_record",
     "dwcp/faust/consumer.py": "_cluster _checking _ask _check_topics _watch_topics"
     " _is_drain_over _last_ids _is_new _collect_acks _progress _watch_lag _report_ends",
     "dwcp/faust/forwarding.py": "_options_for _is_read_as_json _groups _put_versions _recall"
