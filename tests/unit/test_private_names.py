@@ -121,6 +121,7 @@ def test_every_private_name_in_use_is_listed(file):
 
 def test_every_private_name_that_the_linter_lets_pass_is_listed():
     listed = {*" ".join(THEIRS.values()).split(), "_exception"}  # the last is asyncio's
+    listed.add("_check_state_record")  # of our Faust app, whose public names are its users' API
 
     assert not [
         f"{name_of(path)}: {name}"
