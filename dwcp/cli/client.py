@@ -1,7 +1,9 @@
 """How commands name the node they ask, and what they show to get in."""
 
+import contextlib
 import functools
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
@@ -179,7 +181,8 @@ def node_access(credentials: dict[str, Any]) -> "NodeAccess":
     """Return what the values of `credential_options` and the saved contexts amount to.
 
     DWCP_READ_TOKEN and DWCP_WRITE_TOKEN also configure nodes, so a shell may hold those of another
-    node than the one that is asked. They yield to a token that was chosen for the command.
+    node than the one that is asked. They yield to a token that was chosen for the command. That
+    replaces a context's credentials, but not its CA.
     """
     from dwcp.client.contexts import SavedAccess  # noqa: PLC0415
     from dwcp.client.http import NodeAccess  # noqa: PLC0415 - `dwcp --help` stays fast
@@ -191,8 +194,12 @@ def node_access(credentials: dict[str, Any]) -> "NodeAccess":
     is_pair = all(credentials[name] for name in _PAIR)
     if credentials["token"] and ("token" in typed or (is_pair and not typed & _PAIR)):
         credentials = credentials | dict.fromkeys(_PAIR - typed)
-    is_chosen = credentials["token"] or credentials["cert"] or typed & _PAIR
-    return NodeAccess(**credentials, saved={} if is_chosen else SavedAccess())
+    if not (credentials["token"] or credentials["cert"] or typed & _PAIR):
+        return NodeAccess(**credentials, saved=SavedAccess())
+    chosen, saved = NodeAccess(**credentials), {}
+    with contextlib.suppress(ConfigError):  # a chosen credential needs no readable contexts
+        saved = {url: replace(chosen, ca=one.ca) for url, one in SavedAccess().items()}
+    return replace(chosen, saved=saved)
 
 
 def credential_options(command: Callable[..., R]) -> Callable[..., R]:

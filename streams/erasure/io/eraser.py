@@ -18,6 +18,7 @@ from schemas.partitioning import key_space_of
 from schemas.tokens import write_token
 from streams import topics
 from streams.consensus.agent import GroupAgent
+from streams.erasure.ages import Age, History, Judge
 from streams.erasure.confirmations import Confirmation, Stage, confirmations
 from streams.erasure.entries import KEY_STORE, Entry, Offsets, Report, Request, Swept, Work
 from streams.erasure.io.consensus_keys import has_swept, sweep_group
@@ -33,6 +34,7 @@ from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.ownership.assignment import STATE, Member
 from streams.state.partitions.owning.manager import PartitionManager
 from streams.state.partitions.owning.partition import OwnedPartition
+from streams.state.records.last_writes import LastWrite
 
 REQUESTS_MAX: Final = 100_000  # that are kept; settled ones make room
 OVERDUE_S: Final = 60.0
@@ -94,6 +96,7 @@ class Eraser:
         self._woken = Wakeup()
         self._retries: dict[str, Retries] = {}
         stores.partitions.context.guards.append(self._guard)
+        self._view.erasures.append(self._has_erased)
         ledger.listeners.append(self._on_entry)
 
     async def request(self, subject: str) -> str:
@@ -189,6 +192,14 @@ class Eraser:
                 idle_count = 1 if self._woken.is_set() or not self._pending else idle_count + 1
                 pause_s = backoff_s(idle_count, PAUSE_MAX_S) if self._pending else LOOK_S
                 await self._woken.sleep(pause_s)
+
+    def _has_erased(self, write: LastWrite) -> bool:
+        """A write of a region that has not carried out the request yet counts as erased too."""
+        entity_id, (_, region, offset, _) = write.change["entity_id"], write.version
+        partition = self._view.store.partition_of(entity_id)
+        known = History(times_ms={(region, offset): write.time_ms})
+        judge = Judge(self._ledger.of_entity(entity_id), partition, history=known)
+        return judge.age(region, offset) is not Age.FRESH
 
     def _on_entry(self, request_id: str) -> None:
         self._pending.add(request_id)

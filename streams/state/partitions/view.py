@@ -32,6 +32,7 @@ class StateView:
         neighbour_vectors: Returns what each region that we link with has applied of a partition.
         watchers: Called with the entities that changed.
         record_watchers: Called with the origin of each new record, and the record.
+        erasures: Each tells whether an erasure has removed a write, which Kafka may still hold.
     """
 
     def __init__(
@@ -55,6 +56,7 @@ class StateView:
         self.watchers: set[Callable[[list[Entity]], None]] = set()
         self.record_watchers: set[Callable[[str, LogRecord], None]] = set()
         self.renderings = Renderings(self._readable_of, decrypts=opened is not None)
+        self.erasures: list[Callable[[LastWrite], bool]] = []
         self._log = log_
 
     def shown(self, entity: Entity) -> Entity:
@@ -76,11 +78,12 @@ class StateView:
         return self.readable.get(self.store.partition_of(entity_id))
 
     async def last_writes(self, entity: Entity, count: int) -> list[LastWrite]:
-        """Return an entity's last writes, the newest first."""
+        """Return an entity's last writes that are not erased, the newest first."""
         partition = self.store.partition_of(entity.entity_id)
         # Those that came last need not be the newest, so all are read.
         writes = await last_writes(self._log, self.region, partition, entity.places)
-        return writes[:count]
+        kept = [write for write in writes if not any(erases(write) for erases in self.erasures)]
+        return kept[:count]
 
     def set_regions(
         self, active: set[str], away: set[str], tentative: frozenset[str] = frozenset()

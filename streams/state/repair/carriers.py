@@ -14,7 +14,7 @@ from streams.state.snapshots.pieces import PIECE_BYTES, Pieces, cut
 REQUEST: Final = "VerifyRequest"
 ANSWER: Final = "VerifyAnswer"
 _FIELDS: Final = frozenset({LARGE_TRANSFERS.name})
-_COMMON: Final[Record] = {"ranges": [], "suspects": b"", "piece": b""}
+_COMMON: Final[Record] = {"ranges": [], "suspects": b"", "piece": None}
 EMPTY: Final[dict[str, Record]] = {
     REQUEST: _COMMON | {"partition": 0, "sums": b"", "repairs": []},
     ANSWER: _COMMON | {"is_held": True, "vector": [], "copies": []},
@@ -23,7 +23,7 @@ EMPTY: Final[dict[str, Record]] = {
 
 def carriers(name: str, message: Record, level: int) -> list[Record]:
     """Return what to send for a message, in a session of some level."""
-    message = message | {"piece": b""}
+    message = message | {"piece": None}
     if level >= LARGE_TRANSFERS.level:  # `Comparing` keeps those for 0.8.0 small
         encoded = encode_bare(name, message, _FIELDS)
         if len(encoded) > PIECE_BYTES:

@@ -52,6 +52,30 @@ async def test_counters_sets_and_concurrent_values_are_emptied(region):
     assert region.shown(SUBJECT) == {}
 
 
+@pytest.mark.parametrize("is_clear_text", [False, True], ids=["plain", "withheld"])
+async def test_no_region_lists_an_erased_write_among_the_versions(tmp_path, is_clear_text):
+    async def names_by_region():
+        await asyncio.sleep(3)
+        reads = [await region.node.get(f"/state/{SUBJECT}?versions=5") for region in world]
+        return [[one["document"]["name"] for one in read.get("versions", ())] for _, read in reads]
+
+    async with web_world(["eu", "us"]) as world:
+        for region in world:
+            region.configure(**encrypted(tmp_path, "patients" if is_clear_text else "others"))
+        await world.start()
+        await world["eu"].produce({"entity": SUBJECT, "document": {"name": "Ann"}})
+        assert (await names_by_region())[0] == ["Ann"]
+
+        await erase(world["eu"].node, SUBJECT)
+        await finished(world)
+        assert await names_by_region() == [[], []]
+
+        await world["eu"].restart()
+        await world["us"].node.write({"entity": SUBJECT, "document": {"name": "Bob"}})
+        await asyncio.sleep(10)
+        assert await names_by_region() == [["Bob"], ["Bob"]]
+
+
 @pytest.mark.long
 async def test_a_region_that_left_is_waited_for_and_one_that_was_evicted_is_not():
     peers = ("linked", "left", "evicted")

@@ -337,6 +337,7 @@ LINK: Json = {
 }
 STATUS: Json = {
     "entities": 7,
+    "tombstones": 5,
     "uptime_s": 1.5,
     "changes_folded": {"eu-west": 3, "us-east": 4},
     "changes_superseded": {"us-east": 2},
@@ -405,6 +406,7 @@ async def test_the_metrics_are_what_prometheus_reads(node_with_status) -> None:
     expected: dict[tuple[str, ...], float] = {
         ("dwcp_hde_held_bytes", "eu-west"): 10,
         ("dwcp_entities",): 7,
+        ("dwcp_tombstones",): 5,
         ("dwcp_uptime_seconds",): 1.5,
         ("dwcp_changes_folded_total", "eu-west"): 3,
         ("dwcp_changes_folded_total", "us-east"): 4,

@@ -7,13 +7,16 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import aiohttp
+import click
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 from click.testing import CliRunner
 from dwcp_client import Client, DwcpError
 
+from dwcp.certs.authority import Authority
 from dwcp.cli import main
+from dwcp.cli.client import access_options
 from dwcp.client.contexts import Context, SavedAccess
 from dwcp.client.http import NodeAccess, get_json
 from dwcp.client.keys import key_commands
@@ -71,6 +74,7 @@ async def serving(**settings):
             "type": "",
         }
         fields |= {"staleness_s": 0, "session": 1, "value": "", "version": 2, "kafka": KAFKA}
+        fields["encryption"] = {"key_spaces": []}
         return web.json_response(fields)
 
     app = web.Application()
@@ -115,6 +119,17 @@ async def test_a_single_token_goes_before_the_variables_of_another_node(way):
         flags = ("--token", WRITE) if way == "flag" else ()
         variables = OTHERS | ({"DWCP_TOKEN": WRITE} if way == "variable" else {})
         assert (await dwcp(*BOTH, "--url", node.url, *flags, **variables))[0] == 0
+
+
+def test_a_chosen_token_keeps_the_authority_of_its_context(tmp_path):
+    authority, url = Authority(tmp_path).init("acme").path, "https://east.invalid:6066"
+    adding = ["context", "add", "east", "--url", url, "--token", WRITE, "--ca", str(authority)]
+    assert CliRunner().invoke(main, adding).exit_code == 0
+    found = []
+    command = click.command()(access_options(lambda access: found.append(access.at(url))))
+    CliRunner().invoke(command, ["--token", READ])
+
+    assert [(one.token, one.ca) for one in found] == [(READ, authority)]
 
 
 async def test_a_context_holds_both_tokens_in_a_form_that_releases_read(tmp_path):
