@@ -195,4 +195,5 @@ def _published(bootstrap: str, partition_count: int) -> Iterator[tuple[str, Any]
     with contextlib.closing(merged_consumer(bootstrap, partition_count, from_start=True)) as reader:
         values = {record.key(): record.value() for record in until_the_end(reader, partition_count)}
     for key, value in values.items():
-        yield key.decode(), value and orjson.loads(merged_entity(value)["document"])
+        if value is not None:  # a tombstone shows no entity
+            yield key.decode(), orjson.loads(merged_entity(value)["document"])

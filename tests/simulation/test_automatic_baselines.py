@@ -177,7 +177,7 @@ async def test_one_that_was_trained_before_a_stricter_rule_is_not_sent():
         await east.node.write(put("patients/1", {"name": "Ann Example"}))
         await links.ends.baselines.make()
 
-        links.exchange.membership.residency.bind(Restrictions(key_spaces={"patients": []}))
+        east.node.restrict(Restrictions(key_spaces={"patients": []}))
         await world.start("west")
         await asyncio.sleep(10)
         await links.ends.baselines.make()

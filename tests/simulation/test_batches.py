@@ -67,6 +67,7 @@ async def outcome(seed, batch_size):
                 gap_from = portion[-1].offset + 1
                 del delivered[: len(portion)]
     owned, context = ams.manager.get(0), ams.manager.context
+    letters = [record.key for record in ams.stored(DEADLETTER)]
     return {
         "entities": {name: ams.shown(name) for name in owned.state.entities},
         "fingerprint": owned.state.fingerprint,
@@ -76,7 +77,8 @@ async def outcome(seed, batch_size):
         "cursors": [owned.replicas.cursor(region) for region in ("iad", "sin")],
         "last records": dict(owned.last_records),
         "counts": (context.changes, context.duplicates, context.visible_ms.count),
-        "letters": [record.key for record in ams.stored(DEADLETTER)],
+        # Each topic's are in order, and the two topics have no order between them.
+        "letters": sorted(letters, key=lambda key: key.partition(b"/")[0]),
         "watched": watched,
     }
 

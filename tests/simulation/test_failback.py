@@ -350,7 +350,7 @@ async def test_the_routes_reach_only_stranded_records_that_may_leave(loss):
     ):
         with pytest.raises(NodeError, match=f"^{field} = "):
             await loss.post("east" if path == "stranded" else "west", f"/mirror/{path}", body)
-    loss.regions.source.membership.residency.bind(Restrictions({"t": []}))
+    loss.regions.source.restrict(Restrictions({"t": []}))
     await pause_s(10)  # its links reconnect
     with pytest.raises(NodeError, match="never leaves"):
         await loss.post("west", "/mirror/reconcile", request)

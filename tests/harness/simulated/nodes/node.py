@@ -67,6 +67,11 @@ class Node(Process):
     def membership(self):
         return self.product._node.membership
 
+    def restrict(self, restrictions):
+        """Bind it as a sibling's announcement would."""
+        self.product._node.restrictions.announced = restrictions
+        self.product._node.restrictions.bind()
+
     @property
     def mirror(self):
         return self.module("mirror").mirror
