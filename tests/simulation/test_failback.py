@@ -10,6 +10,7 @@ from schemas.errors import ConfigError, NodeError, OutcomeUnknownError
 from streams.security.gate import Restrictions
 from tests.harness.oracles.round_trip import saved_records
 from tests.harness.simulated.lost_region import Loss, around_appends, run_round_trips
+from tests.harness.simulated.mirror_world import node_of
 from tests.harness.simulated.synced_group import either_route
 from tests.harness.waiting import pause_s
 
@@ -350,7 +351,7 @@ async def test_the_routes_reach_only_stranded_records_that_may_leave(loss):
     ):
         with pytest.raises(NodeError, match=f"^{field} = "):
             await loss.post("east" if path == "stranded" else "west", f"/mirror/{path}", body)
-    loss.regions.source.restrict(Restrictions({"t": []}))
+    node_of(loss.regions.source).restrict(Restrictions({"t": []}))
     await pause_s(10)  # its links reconnect
     with pytest.raises(NodeError, match="never leaves"):
         await loss.post("west", "/mirror/reconcile", request)
