@@ -152,6 +152,14 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
             drop_unsent(self._writer.transport)
         return super().close(reason, exc)
 
+    def abort(self) -> None:
+        """Close without the last exchange of TLS, for which a cancelled task cannot wait."""
+        writer = self._writer
+        was_open = writer is not None and not writer.is_closing()
+        self.close(reason=CloseReason.SHUTDOWN)
+        if was_open:
+            writer.transport.abort()
+
     def authenticator_oauth(self) -> Any:
         """Return our exchange for our tokens; a service may have given a provider of its own."""
         tokens = self._sasl_oauth_token_provider

@@ -204,7 +204,7 @@ class Connections:
         except asyncio.CancelledError:
             # Otherwise callers with short deadlines would queue behind a lost request for ever.
             if connection.is_idle:
-                connection.close(reason=CloseReason.SHUTDOWN)
+                connection.abort()
             raise
         finally:
             connection.inflow.on_bytes = None
@@ -241,7 +241,7 @@ class Connections:
         try:
             await check_cluster(connection, self.identity, connect)
         except BaseException:
-            connection.close(reason=CloseReason.SHUTDOWN)
+            connection.abort()
             raise
         return connection
 
