@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import json
-from unittest.mock import AsyncMock, patch
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 from click.testing import CliRunner
@@ -18,9 +18,12 @@ from streams.erasure.io.consensus_keys import sweep_group
 from streams.erasure.io.encryption_keys import KeySweeper
 from streams.erasure.io.partitions import PartitionSweeper
 from streams.security.audit import read_acts
+from streams.state.admin import offset_reset
+from streams.state.admin.accepted_offsets import accepted_records
 from streams.state.crdt.entity_records import entity_record
 from streams.state.partitions.appending.detour import Detour
 from streams.state.partitions.owning.partition import OwnedPartition
+from streams.state.snapshots.format import origin_key
 from tests.harness.erasures import carried_out, erase, finished, request_erasure, run_erase
 from tests.harness.simulated.erasure_regions import (
     ANN,
@@ -78,8 +81,16 @@ async def test_so_is_that_of_an_evicted_region():
         assert "Ann Old" not in held_text(a)
 
 
+def forgetting_log_ids(manifest, *rest):
+    forgotten = [NewRecord(origin_key(origin), None) for origin in manifest["replaced"]]
+    return [*accepted_records(manifest, *rest), *forgotten]
+
+
 async def lose_log(world, origin, ends=None):
-    """Follow the manual for a `dwcp.state` that is recreated, or cut back to some ends."""
+    """Accept a `dwcp.state` that is recreated, or cut back to some ends, in every region.
+
+    Today's command refuses that beside peers, but regions hold what 0.8.0's has stored.
+    """
     for region in world:
         await region.stop()
     if ends is None:
@@ -88,12 +99,20 @@ async def lose_log(world, origin, ends=None):
         origin.cluster.cut_end(topics.STATE, partition, end)
     for region in world:
         kafka = contextlib.nullcontext(region.open_log())
-        with patch("connectors.kafka.log.KafkaLog", lambda _client, kafka=kafka: kafka):
+        with (
+            patch("connectors.kafka.log.KafkaLog", lambda _client, kafka=kafka: kafka),
+            patch.multiple(
+                offset_reset,
+                _check_alone=AsyncMock(),
+                _check_forward=Mock(),
+                accepted_records=forgetting_log_ids,
+            ),
+        ):
             for partition, end in (ends or {0: 0, 1: 0}).items():
                 skip = [] if region is origin else ["--origin", origin.name, "--offset", str(end)]
                 line = ["--region", region.name, "--partition", str(partition), "--json", *skip]
                 done = await asyncio.to_thread(CliRunner().invoke, accept, line)
-                assert done.exit_code == 0, done.exception
+                assert done.exit_code == 0, done.output
 
 
 async def recreate_log(world, origin):

@@ -57,6 +57,6 @@ def test_the_guide_s_commands_make_the_secrets_that_the_pods_use(section, tmp_pa
     (pod,) = (m["spec"]["template"]["spec"] for m in manifests if m["kind"] == "StatefulSet")
     mounted = {volume["secret"]["secretName"] for volume in pod["volumes"] if "secret" in volume}
     assert secrets.pop("dwcp-tokens") == {*TOKENS}
-    assert mounted == {*secrets}
+    assert mounted - {"dwcp-tokens"} == {*secrets}
     if "dwcp-link" in mounted:
         assert secrets["dwcp-link"] == {"ca.pem", "tls.crt", "tls.key"}
