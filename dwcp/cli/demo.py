@@ -115,7 +115,6 @@ def demo(data_dir: Path | None, *, as_json: bool, keep: bool, **options: Any) ->
 
     Exit code 1: a stage failed. The report's last lines name it, as `failures` does in JSON.
     """
-    from connectors.embedded.host import OPEN_TO_ALL  # noqa: PLC0415
     from dwcp.demo.view import render_result  # noqa: PLC0415 - `dwcp --help` stays fast
     from dwcp.node.logs import configure_logs  # noqa: PLC0415
 
@@ -123,7 +122,6 @@ def demo(data_dir: Path | None, *, as_json: bool, keep: bool, **options: Any) ->
     first, *others = options["regions"] = parse_regions(options["regions"])
     if not others:
         raise ConfigError("--regions", first, "name at least two regions")
-    progress_console.print(OPEN_TO_ALL)
     folder = data_dir or Path(tempfile.mkdtemp(prefix="dwcp-demo-"))
     try:
         if keep:
@@ -212,6 +210,7 @@ async def _keep(folder: Path, options: dict[str, Any]) -> None:
 
 @contextlib.asynccontextmanager
 async def _cluster(folder: Path, options: dict[str, Any]) -> AsyncIterator[Any]:
+    from connectors.embedded.host import OPEN_TO_ALL  # noqa: PLC0415
     from dwcp.cli.jars import fetch_jars_for  # noqa: PLC0415
     from dwcp.demo.cluster import ClusterSettings, DemoCluster  # noqa: PLC0415
 
@@ -231,6 +230,7 @@ async def _cluster(folder: Path, options: dict[str, Any]) -> AsyncIterator[Any]:
         node_config=config,
     )
     cluster = DemoCluster(settings)
+    progress_console.print(OPEN_TO_ALL)
     try:
         count = len(cluster.regions)
         with progress_console.status(f"starting {count} brokers and {count} nodes"):
