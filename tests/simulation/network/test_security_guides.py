@@ -84,9 +84,10 @@ async def test_certificates_are_issued_renewed_and_given_a_new_authority():
     first_authority = certificates("ca.pem")
 
     await reader.types()
-    issued = certificates("client-dashboard.pem")
     await reader.types()
-    assert certificates("client-dashboard.pem") != issued
+    issued = certificates("client-dashboard.pem") | certificates("client-billing.pem")
+    await reader.types()
+    assert not issued & (certificates("client-dashboard.pem") | certificates("client-billing.pem"))
     await reader.types()
 
     assert len(certificates("ca.pem")) == 1
