@@ -2,7 +2,7 @@
 
 import asyncio
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import faust
 import pytest
@@ -65,7 +65,8 @@ async def test_a_backlog_comes_in_batches_and_stays_in_kafka(
 
     @app.agent(channel)
     async def agent(stream):
-        await _apply_all(stream, SimpleNamespace(apply=apply, view=Mock()), errors.append)
+        manager = SimpleNamespace(apply=apply, view=Mock(), context=AsyncMock())
+        await _apply_all(stream, manager, errors.append)
 
     await app.start()
     try:
