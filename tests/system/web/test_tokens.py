@@ -122,7 +122,7 @@ async def test_a_single_token_goes_before_the_variables_of_another_node(way):
 
 
 def test_a_chosen_token_keeps_the_authority_of_its_context(tmp_path):
-    authority, url = Authority(tmp_path).init("acme").path, "https://east.invalid:6066"
+    authority, url = Authority(tmp_path).init("acme").path, "https://127.0.0.1:6066"
     adding = ["context", "add", "east", "--url", url, "--token", WRITE, "--ca", str(authority)]
     assert CliRunner().invoke(main, adding).exit_code == 0
     found = []
