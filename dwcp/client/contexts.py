@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from connectors.embedded.host import data_folder
+from connectors.private_files import private
 from dwcp.client.http import NodeAccess
 from dwcp.inputs.files import read_json
 from schemas.errors import ConfigError
@@ -95,7 +96,7 @@ class Contexts:
         }
         self._path.parent.mkdir(parents=True, exist_ok=True)
         new = self._path.with_suffix(".new")
-        with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
+        with open(new, "w", opener=private) as file:
             json.dump(
                 {"current": self.current, "contexts": saved, "tokens": tokens}, file, indent=2
             )

@@ -33,7 +33,7 @@ class _Spell:
 
 
 class RecentLetters:
-    """Those of one node; `changes` is a live count of the applied changes, by origin."""
+    """A node's recent dead letters; `changes` is a live count of applied changes, by origin."""
 
     def __init__(self, changes: Counter[str]) -> None:
         self._changes = changes

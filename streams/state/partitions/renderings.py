@@ -31,7 +31,7 @@ class _Version:
 
 
 class Renderings:
-    """Those of one node.
+    """A node's cache of what readers have made of its large entities.
 
     Args:
         state_of: Returns the partition that readers get for an entity's id, if it is here.
