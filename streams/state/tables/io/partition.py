@@ -24,7 +24,6 @@ from schemas.ids import Version
 from streams.state.partitions.lifecycle import Phase, not_active
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.store import TABLE_INPUT_NOTE
-from streams.state.tables.declarations import Envelope
 from streams.state.tables.erasures import Erased, InputRecord
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.positions import InputNote, Position
@@ -43,6 +42,7 @@ class InputRow(NamedTuple):
         time_ms: The record's timestamp.
         written_ms: When the row counts as written; None for the time of `Position.event_ms`.
         is_undated: See `Timing`.
+        is_event: It is a database's change event, or the tombstone of one.
     """
 
     row: Row
@@ -51,6 +51,7 @@ class InputRow(NamedTuple):
     time_ms: int
     written_ms: int | None
     is_undated: bool
+    is_event: bool
 
 
 class TablePartition:
@@ -277,15 +278,14 @@ class TablePartition:
         changes: dict[str, StateChange] = {}
         highest = 0
         judge, topic_id = self._context.erasures.judge_of(self._topic), self.note.topic_id
-        has_events = self.note.envelope != Envelope.NONE
         for one in rows:
-            row, partition, offset, sent_ms, written_ms, is_undated = one
+            row, partition, offset, sent_ms, written_ms, is_undated, is_event = one
             time_ms = self._tombstone_ms(one, positions) if written_ms is None else written_ms
             stamp_of = row_stamp
             if judge is not None:
                 # A snapshot may update a row that was written again after its erasure.
                 is_update = is_undated and self._has_live_row(row.entity_id, changes)
-                is_dated = has_events and row.document is not None and not is_update
+                is_dated = is_event and row.document is not None and not is_update
                 event_ms = time_ms if is_dated else None
                 record = InputRecord(
                     topic_id, partition, offset, sent_ms, not is_in_order, event_ms
@@ -300,7 +300,7 @@ class TablePartition:
                 current = Current(version.stamp, version.region == region, version.region > region)
             previous_ms = latest_ms.get(partition, 0)
             lane, follows = lane_of(reading, partition), is_in_order or is_last
-            event_sent_ms = sent_ms if has_events else None
+            event_sent_ms = sent_ms if is_event else None
             timing = Timing(time_ms, lane, previous_ms, follows, event_sent_ms, is_undated)
             if time_ms > previous_ms:
                 latest_ms[partition] = min(time_ms, now_ms)

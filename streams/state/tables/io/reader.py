@@ -2,12 +2,10 @@
 
 import asyncio
 import contextlib
-import heapq
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import groupby
 from typing import Final, TypeVar
 
 from connectors.log import LogRecord, RecordRange
@@ -34,11 +32,11 @@ from streams.state.tables.formats.foreign import blaming_long
 from streams.state.tables.formats.values import Content, is_event_row
 from streams.state.tables.io.catalog import ShapeCatalog
 from streams.state.tables.io.context import TableContext
+from streams.state.tables.io.event_times import EventTimes, as_sent
 from streams.state.tables.io.key_spaces import ids_in
 from streams.state.tables.io.partition import InputRow
 from streams.state.tables.rows import CHANGE_BYTES, Row, entity_type_of, is_echo
 from streams.state.tables.shapes import Part
-from streams.state.tables.stamps import SNAPSHOT_MS
 from streams.topics import STATE
 
 STEP_RECORDS: Final = 500  # in one turn of the event loop
@@ -98,15 +96,15 @@ class RowReader:
         self._key_schemas: _Confirmed = defaultdict(tuple)
         self._value_schemas: _Confirmed = defaultdict(tuple)
         self._oldest_ms = 0
-        self._has_events = table.envelope is not Envelope.NONE
+        has_envelope = table.envelope is not Envelope.NONE
+        self._times = EventTimes(self._source_of, has_envelope=has_envelope)
         self._doubts_envelope = table.topic in context.unstated - context.with_events
-        self._last_event: tuple[LogRecord | None, EventSource | None] = None, None  # that was read
 
     async def read(
         self, ranges: Sequence[RecordRange], offsets: Mapping[int, Mapping[int, int]]
     ) -> FetchedRows:
         """Read a fetch; `offsets` has the first that each of our state partitions wants."""
-        fetched = FetchedRows()
+        fetched = FetchedRows(events_ms=self._times.last_ms)
         times_ms = (record.record_time_ms for part in ranges for record in part.records)
         self._oldest_ms = min(times_ms, default=0)
         for part in ranges:
@@ -114,8 +112,8 @@ class RowReader:
             await self._read_range(part, wanted, fetched)
             if fetched.failure is not None:
                 break
-        if self._has_events and len(ranges) > 1:
-            fetched.rows |= {number: _as_sent(rows) for number, rows in fetched.rows.items()}
+        if len(ranges) > 1:
+            fetched.rows |= {number: as_sent(rows) for number, rows in fetched.rows.items()}
         return fetched
 
     async def entity_id_of(self, record: LogRecord) -> str | None:
@@ -152,8 +150,7 @@ class RowReader:
             if count % STEP_RECORDS == 0:
                 await asyncio.sleep(0)
         fetched.ends[partition] = end
-        if self._has_events and (event_ms := await self._event_ms(previous)) is not None:
-            fetched.events_ms[partition] = event_ms
+        await self._times.note_end(partition, previous)
 
     async def _take(
         self,
@@ -164,7 +161,7 @@ class RowReader:
         fetched: FetchedRows,
     ) -> None:
         number = partition % self._partition_count  # writes the letter of an unreadable key
-        offset, time_ms, key, value, headers = record
+        offset, _, key, value, headers = record
         try:
             if key is None:  # Debezium's truncate has none, and its value tells the cause
                 await self._content(record)
@@ -181,32 +178,15 @@ class RowReader:
                 fetched.echo_count += 1
                 return
             row, source = await self._row(record, entity_id, key_shape)
-            written_ms: int | None = time_ms
-            is_undated = False
-            if source is not None:
-                self._last_event = record, source
-                is_undated = source.is_snapshot
-                written_ms = SNAPSHOT_MS if is_undated else source.time_ms or time_ms
-            elif self._has_events:  # a tombstone
-                is_undated = previous is None or previous.key != key
-                written_ms = await self._event_ms(previous) or fetched.events_ms.get(partition)
-            taken = InputRow(row, partition, offset, time_ms, written_ms, is_undated)
+            taken = await self._times.dated(row, source, record, previous, partition)
             fetched.rows[number].append(taken)
         except (EventError, RecordTooLargeError) as error:
             if offset >= wanted.get(number, offset + 1):
                 fetched.letters.append((Place(self._table.topic, partition, offset), record, error))
 
-    async def _event_ms(self, record: LogRecord | None) -> int | None:
-        """Return the time of a change event, whichever node has its key; None if it is none."""
-        if record is None:
-            return None
-        known, source = self._last_event
-        if known is not record:
-            source, read = None, partial(read_source, record.value or b"", record.headers)
-            with contextlib.suppress(EventError, SchemaRegistryError):  # its key's owner reports it
-                source = await self._decode(record, Part.VALUE, read)
-            self._last_event = record, source
-        return None if source is None else source.time_ms or record.record_time_ms
+    async def _source_of(self, record: LogRecord) -> EventSource | None:
+        read = partial(read_source, record.value or b"", record.headers)
+        return await self._decode(record, Part.VALUE, read)
 
     async def _content(self, record: LogRecord) -> Content:
         value, headers, envelope = record.value, record.headers, self._table.envelope
@@ -298,12 +278,3 @@ def has_plain_rows(context: TableContext, topic: str) -> bool:
         if (document := next(documents, None)) and not is_event_row(document):
             return True
     return False
-
-
-def _as_sent(rows: list[InputRow]) -> list[InputRow]:
-    """Interleave partitions by their timestamps, because an undated row's stamp keeps none."""
-    if not any(row.is_undated for row in rows):
-        return rows
-    by_partition = sorted(rows, key=lambda row: row.partition)
-    runs = [[*run] for _, run in groupby(by_partition, key=lambda row: row.partition)]
-    return [*heapq.merge(*runs, key=lambda row: row.time_ms)]
