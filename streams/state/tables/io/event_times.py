@@ -51,8 +51,10 @@ class EventTimes:
             is_undated = previous is None or previous.key != record.key
             written_ms = await self._time_of(previous) or self.last_ms.get(partition)
         else:
-            return InputRow(row, partition, offset, sent_ms, sent_ms, False, False)
-        return InputRow(row, partition, offset, sent_ms, written_ms, is_undated, True)
+            return InputRow(
+                row, partition, offset, sent_ms, sent_ms, is_undated=False, is_event=False
+            )
+        return InputRow(row, partition, offset, sent_ms, written_ms, is_undated, is_event=True)
 
     async def note_end(self, partition: int, previous: LogRecord | None) -> None:
         """Remember the last event of a range, because its tombstone may come in the next."""
