@@ -46,4 +46,12 @@ SERVICE_CREDENTIALS: Final = Feature("the credential of a service", 3, Readers.R
 LARGE_ENTITIES: Final = Feature("storing entities in pieces", 3, Readers.REGION)
 LARGE_TRANSFERS: Final = Feature("sending entities in pieces", 3, Readers.NODE)
 TRIMMED_STATE: Final = Feature("deleting old changes", 3, Readers.REGION)
-FEATURES: Final = (DETOUR_WAIT, SERVICE_CREDENTIALS, LARGE_ENTITIES, LARGE_TRANSFERS, TRIMMED_STATE)
+TABLE_OPTIONS: Final = Feature("a table's formats, headers and layout", 3, Readers.REGION)
+FEATURES: Final = (
+    DETOUR_WAIT,
+    SERVICE_CREDENTIALS,
+    LARGE_ENTITIES,
+    LARGE_TRANSFERS,
+    TRIMMED_STATE,
+    TABLE_OPTIONS,
+)

@@ -6,7 +6,6 @@ from itertools import groupby
 from typing import Any, Final
 
 import click
-from click.core import ParameterSource
 from rich.progress import Progress
 from rich.table import Table
 from rich.text import Text
@@ -26,7 +25,7 @@ from dwcp.client.http import NodeAccess, get_from_all
 from dwcp.client.shared_tables import change_table, check_may_read, left_out_rows, until_loaded
 from schemas.errors import NodeError
 from schemas.wording import counted
-from streams.state.tables.declarations import Envelope
+from streams.state.tables.declarations import PARTITIONS_MAX, DataFormat, Envelope, OldRows
 from streams.state.tables.overview import TableRow, TableState, obstacles
 
 _LINES_OF_PROGRESS: Final = 10  # where there is no terminal for a bar
@@ -37,6 +36,7 @@ _COLOURS: Final = {
     TableState.UNKNOWN: "yellow",
 }
 
+_FORMATS: Final = click.Choice([one.value for one in DataFormat])
 _dry_run_option = click.option("--dry-run", is_flag=True, help="Only check; change nothing.")
 
 
@@ -57,6 +57,7 @@ def table() -> None:
 Examples:
   dwcp table add orders --region eu-west
   dwcp table add shop.public.customers --envelope debezium
+  dwcp table add prices --key-format long --value-format bytes
   dwcp table add orders --read-only --region ap-south
 
 Exit code 1: the table is added, but trouble keeps it from being loaded or published, or none of its
@@ -67,10 +68,35 @@ Exit code 3: it is refused, and nothing has changed."""
 @click.option(
     "--envelope",
     type=click.Choice([envelope.value for envelope in Envelope]),
-    default=Envelope.NONE.value,
-    show_default=True,
     help="What surrounds the row in a record's value; needed for Debezium's change events. "
     "A change reads the topic again.",
+)
+@click.option(
+    "--key-format",
+    type=_FORMATS,
+    help="How the producers serialize keys; needed unless they are text, JSON or a registry's.",
+)
+@click.option(
+    "--value-format",
+    type=_FORMATS,
+    help="How the producers serialize values; needed unless they are JSON or a registry's.",
+)
+@click.option(
+    "--header",
+    "headers",
+    multiple=True,
+    metavar="NAME",
+    help="A header that rows keep, besides Spring's type headers. Repeat it, or give '' for none.",
+)
+@click.option(
+    "--partitions",
+    type=click.IntRange(0, PARTITIONS_MAX),
+    help="Of the output; by default, or with 0, as many as the input has.",
+)
+@click.option(
+    "--old-rows",
+    type=click.Choice([one.value for one in OldRows]),
+    help="What to do with a backlog's rows that the table may have deleted and forgotten.",
 )
 @click.option("--read-only", is_flag=True, help="Publish the other regions' rows; load none here.")
 @click.option("--no-wait", is_flag=True, help="Return before the backlog is loaded.")
@@ -78,7 +104,7 @@ Exit code 3: it is refused, and nothing has changed."""
 @asks_node
 def add(  # noqa: PLR0913 - one for each option
     topic: str,
-    envelope: str,
+    headers: tuple[str, ...],
     url: str,
     access: NodeAccess,
     *,
@@ -86,18 +112,22 @@ def add(  # noqa: PLR0913 - one for each option
     no_wait: bool,
     dry_run: bool,
     as_json: bool,
+    **options: str | int | None,
 ) -> None:
     """Load TOPIC's records as rows, and publish all regions' rows in dwcp.table.TOPIC.
 
     Run it in each region. A record puts its key's row, a tombstone deletes it, and the later write
     wins. DWCP only reads TOPIC. After Ctrl-C, the table goes on loading.
 
+    A table that is added again keeps the options that are omitted, except --read-only.
+
     It is refused if the key-space TOPIC is encrypted or has other entities, or if another
     application writes dwcp.table.TOPIC.
     """
-    body = {"topic": topic, "read_only": read_only}
-    if click.get_current_context().get_parameter_source("envelope") is not ParameterSource.DEFAULT:
-        body["envelope"] = envelope
+    body: dict[str, Any] = {"topic": topic, "read_only": read_only}
+    body |= {name: value for name, value in options.items() if value is not None}
+    if headers:
+        body["headers"] = [*filter(None, headers)]
     if not (dry_run or no_wait):
         asyncio.run(check_may_read(url, access))
     added = asyncio.run(change_table(url, "/tables", body, access, is_dry_run=dry_run))

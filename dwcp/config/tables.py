@@ -2,13 +2,23 @@
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import Annotated, Any
 
 from pydantic import Field, model_validator
 
 from dwcp.config.access import Section
 from schemas.errors import ConfigError, TableError
-from streams.state.tables.declarations import UNSTATED_ROLE, Envelope, Table, check_topic
+from streams.state.tables.declarations import (
+    HEADER_CHARACTERS_MAX,
+    HEADERS_MAX,
+    PARTITIONS_MAX,
+    UNSTATED_ROLE,
+    DataFormat,
+    Envelope,
+    OldRows,
+    Table,
+    check_topic,
+)
 
 
 class TableConfig(Section):
@@ -21,6 +31,20 @@ class TableConfig(Section):
     read_only: bool = Field(
         default=False, description="true: publish the other regions' rows, and load none here"
     )
+    key_format: DataFormat = Field(DataFormat.AUTO, description="how the producers serialize keys")
+    value_format: DataFormat = Field(
+        DataFormat.AUTO, description="how the producers serialize values"
+    )
+    headers: list[Annotated[str, Field(min_length=1, max_length=HEADER_CHARACTERS_MAX)]] = Field(
+        [], max_length=HEADERS_MAX, description="those that a row keeps, besides Spring's types"
+    )
+    partitions: int = Field(
+        0, ge=0, le=PARTITIONS_MAX, description="of the output; 0 for as many as the input has"
+    )
+    old_rows: OldRows = Field(
+        OldRows.ASK,
+        description="what to do with old rows that the table may have deleted and forgotten",
+    )
 
     @model_validator(mode="before")
     @classmethod
@@ -30,7 +54,7 @@ class TableConfig(Section):
     @property
     def table(self) -> Table:
         """What it declares."""
-        return Table(self.topic, self.envelope, self.read_only)
+        return Table.from_setting(self.topic, self.model_dump())
 
     @property
     def roles(self) -> set[str]:

@@ -2,7 +2,7 @@
 
 import heapq
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, cast
 
 from aiohttp import web
 
@@ -83,17 +83,15 @@ class _Handlers:
         return api.RegionTables(region=self._region, tables=rows, silent=silent)
 
     async def add(self, call: Call[Query, api.NewTable]) -> api.TableAdded:
-        table = Table(_checked(call.body.topic), call.body.envelope, call.body.read_only)
-        has_envelope = "envelope" in call.body.model_fields_set
-        previous, has_input, warnings = await self._declaring.add(
-            table, has_envelope=has_envelope, is_dry_run=call.is_dry_run
+        options = call.body.model_dump(exclude_unset=True) | {"read_only": call.body.read_only}
+        table, previous, has_input, warnings = await self._declaring.add(
+            _checked(call.body.topic), options, is_dry_run=call.is_dry_run
         )
         answer: api.TableAdded = {
             "region": self._region,
             "topic": table.topic,
             "output": table.output,
-            "envelope": table.envelope.value,
-            "read_only": table.read_only,
+            **_options(table),  # type: ignore[typeddict-item]
             "has_input": has_input,
             "previous": None if previous is None else _options(previous),
             "warnings": warnings,
@@ -150,4 +148,4 @@ def _checked(topic: str) -> str:
 
 
 def _options(table: Table) -> api.TableOptions:
-    return {"envelope": table.envelope.value, "read_only": table.read_only}
+    return cast("api.TableOptions", table.to_setting())

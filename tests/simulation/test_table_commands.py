@@ -73,6 +73,13 @@ async def test_another_envelope_reads_the_topic_again_and_remove_deletes_nothing
     assert (await east.region.nodes[0].read("/state/orders/a"))["document"] == {"n": 1}
 
 
+async def test_a_table_that_is_added_again_keeps_the_options_that_are_omitted(east):
+    await run(east, "add orders --envelope debezium --header tenant --header app")
+    added = await run(east, "add orders")
+    assert (added["envelope"], added["headers"]) == ("debezium", ["app", "tenant"])
+    assert "headers" not in await run(east, "add orders --header=")
+
+
 async def test_a_refusal_names_its_reason_and_leaves_no_declaration(east):
     node = east.region.nodes[0]
     (entity, *_) = (f"used/{n}" for n in range(9) if partition_of(f"used/{n}", 2) == 1)

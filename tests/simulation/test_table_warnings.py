@@ -146,13 +146,14 @@ async def test_add_warns_of_change_events_and_refuses_them_beside_plain_rows(eas
         east.produce(f"k{number}", None)
     assert "change events of Debezium" in await run(east, "table add orders --dry-run")
     await run(east, "table add orders --envelope debezium")
+    await run(east, "table remove orders")  # or it would keep its envelope
     for option in ("--dry-run", "--no-wait", ""):
         assert "change events of Debezium" in await run(east, f"table add orders {option}", 3)
     await run(east, "table add orders --read-only")
     await run(east, "table add orders", 3)
     assert len(east.records()) == 1
     await run(east, "table add orders --envelope none")
-    assert "change events of Debezium" in await run(east, "table add orders")
+    assert "change events of Debezium" not in await run(east, "table add orders")
 
 
 @pytest.mark.parametrize("option", ["", "--no-wait", "--dry-run"])

@@ -32,6 +32,7 @@ class TablesModule(Module):
             TableContext(
                 state.partitions,
                 node.settings,
+                node.levels,
                 self._topic_settings,
                 round_s,
                 self._key_space_refusal,

@@ -1,6 +1,8 @@
 """What an operator says of a table, and the names that follow from it. Pure."""
 
+import contextlib
 import enum
+import json
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple, Self
@@ -19,6 +21,9 @@ EVENTS_TEXT: Final = (
     "none to publish the events whole (`dwcp table add --envelope`)"
 )
 NO_ENVELOPE_WARNING: Final = f"it has no envelope, but {EVENTS_TEXT}"
+HEADERS_MAX: Final = 32
+HEADER_CHARACTERS_MAX: Final = 200
+PARTITIONS_MAX: Final = 10_000
 _TOPIC_CHARACTERS_MAX: Final = 249
 
 
@@ -29,25 +34,71 @@ class Envelope(enum.StrEnum):
     DEBEZIUM = "debezium"
 
 
+class DataFormat(enum.StrEnum):
+    """How a topic's producers serialize their keys, or their values."""
+
+    AUTO = "auto"  # whatever says what it is: JSON, a registry's framing, or a key in text
+    BYTES = "bytes"
+    STRING = "string"
+    INT = "int"
+    LONG = "long"
+    PROTOBUF = "protobuf"
+
+
+class OldRows(enum.StrEnum):
+    """What becomes of a backlog's rows that the table may have deleted and forgotten."""
+
+    ASK = "ask"
+    LOAD = "load"
+    SKIP = "skip"
+
+
 class Table(NamedTuple):
     """A topic whose records are the rows of the key-space with its name.
 
     Attributes:
         read_only: This region publishes the others' rows, and adds none of its own.
+        headers: The names of those that a row keeps.
+        partitions: Of the output; 0 if the operator has named no count.
     """
 
     topic: str
     envelope: Envelope = Envelope.NONE
     read_only: bool = False
+    key_format: DataFormat = DataFormat.AUTO
+    value_format: DataFormat = DataFormat.AUTO
+    headers: tuple[str, ...] = ()
+    partitions: int = 0
+    old_rows: OldRows = OldRows.ASK
 
     @classmethod
     def from_setting(cls, topic: str, value: Mapping[str, Any]) -> Self:
         """Read what `to_setting` wrote; raises `LookupError`, `TypeError` or `ValueError`."""
-        return cls(topic, Envelope(value["envelope"]), bool(value["read_only"]))
+        options = {**cls._field_defaults, **value}
+        return cls(
+            topic,
+            Envelope(options["envelope"]),
+            bool(options["read_only"]),
+            DataFormat(options["key_format"]),
+            DataFormat(options["value_format"]),
+            tuple(sorted({*map(str, options["headers"])})),
+            int(options["partitions"]),
+            OldRows(options["old_rows"]),
+        )
 
     def to_setting(self) -> dict[str, Any]:
         """Return what is stored under `PREFIX` and the topic's name."""
-        return {"envelope": self.envelope.value, "read_only": self.read_only}
+        return {"envelope": self.envelope.value, "read_only": self.read_only} | self.new_options
+
+    @property
+    def new_options(self) -> dict[str, Any]:
+        """Those that 0.8.0 would ignore, unless they have their defaults."""
+        options = self._asdict() | {"headers": [*self.headers] or ()}
+        return {
+            name: options[name]
+            for name, default in self._field_defaults.items()
+            if name not in ("envelope", "read_only") and options[name] != default
+        }
 
     @property
     def output(self) -> str:
@@ -56,19 +107,27 @@ class Table(NamedTuple):
 
     @property
     def role(self) -> str:
-        """What a node announces if its file has this table."""
-        return f"{_ROLE}{self.topic}:{self.envelope}:{int(self.read_only)}"
+        """What a node announces if its file has this table. 0.8.0 skips one with new options."""
+        role = f"{_ROLE}{self.topic}:{self.envelope}:{int(self.read_only)}"
+        return f"{role}:{json.dumps(self.new_options)}" if self.new_options else role
 
 
 def tables_in_files(members: Iterable[Member]) -> dict[str, set[Table]]:
     """Return what the files of a region's running nodes declare, by topic."""
     tables: dict[str, set[Table]] = {}
     for role in (role for member in members for role in member.roles):
-        match role.split(":"):
-            case ["table", topic, envelope, read_only] if envelope in {*Envelope}:
-                table = Table(topic, Envelope(envelope), read_only == "1")
-                tables.setdefault(topic, set()).add(table)
+        if role.startswith(_ROLE):
+            with contextlib.suppress(TypeError, ValueError):  # a later release's
+                table = _table_in(role)
+                tables.setdefault(table.topic, set()).add(table)
     return tables
+
+
+def _table_in(role: str) -> Table:
+    _, topic, envelope, read_only, *rest = role.split(":", 4)
+    new_options = json.loads(rest[0]) if rest else {}
+    options = {"envelope": envelope, "read_only": read_only == "1", **new_options}
+    return Table.from_setting(topic, options)
 
 
 def unstated_in_files(members: Iterable[Member]) -> set[str]:

@@ -46,8 +46,6 @@ def audited(operation: AnyOperation, body: object) -> Audited:
     content = _kept(body, _types_of(operation))
     if isinstance(body, dict) and isinstance(content, dict):
         undeclared_count = len(body) - len(content)
-        for name, default in operation.audited_defaults:
-            content.setdefault(name, default)
         return Audited(content, undeclared_count)
     return Audited(content)
 

@@ -177,7 +177,6 @@ class Operation(Generic[Q_co, B_co, H_co]):
         is_published: Whether OpenAPI has it.
         is_audited: Whether a write is recorded. Only writes of users' data are not.
         also_audited: A type whose fields the audit log keeps, beside those of `body`.
-        audited_defaults: What the audit log records for fields that a body leaves out.
         urgency: A function is given the query and the body, unless that is large.
         may_be_stale: It uses replicated data without waiting, so a token or bound is refused.
         shows: What the answer holds, which decides whether another region may have it.
@@ -200,7 +199,6 @@ class Operation(Generic[Q_co, B_co, H_co]):
     permission: Permission | Data = Permission.ADMINISTRATION
     is_audited: bool = True
     also_audited: type | None = None
-    audited_defaults: tuple[tuple[str, str], ...] = ()
     dry_run: DryRun = DryRun.NONE
     dry_run_text: str = "Only check and say what would happen"
     queue: Queue = Queue.SHARED

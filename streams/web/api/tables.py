@@ -6,7 +6,14 @@ from pydantic import Field
 from typing_extensions import TypedDict
 
 from schemas.errors import TableError
-from streams.state.tables.declarations import Envelope
+from streams.state.tables.declarations import (
+    HEADER_CHARACTERS_MAX,
+    HEADERS_MAX,
+    PARTITIONS_MAX,
+    DataFormat,
+    Envelope,
+    OldRows,
+)
 from streams.state.tables.overview import TableRow
 from streams.web.api.fields import Body, Internal, Query
 from streams.web.api.operation import Answer, Answerer, DryRun, Operation, Shown, refusal
@@ -21,13 +28,25 @@ class NamedTable(Body, extra="forbid"):
 
 
 class NewTable(NamedTable):
-    """A table and its options."""
+    """A table and its options. It keeps those that are omitted, except `read_only`."""
 
     envelope: Annotated[Envelope, Field(strict=False)] = Envelope.NONE
     """With `debezium`, the row is the `after` of a change event. Without an envelope, change
     events get a warning, and are refused if the table has plain rows"""
     read_only: bool = False
     """Publish the other regions' rows, and load none here"""
+    key_format: Annotated[DataFormat, Field(strict=False)] = DataFormat.AUTO
+    """How the producers serialize keys; `auto` takes text, JSON and a registry's formats"""
+    value_format: Annotated[DataFormat, Field(strict=False)] = DataFormat.AUTO
+    """How the producers serialize values; `auto` takes JSON and a registry's formats"""
+    headers: list[Annotated[str, Field(min_length=1, max_length=HEADER_CHARACTERS_MAX)]] = Field(
+        [], max_length=HEADERS_MAX
+    )
+    """The names of the headers that a row keeps, besides Spring's type headers"""
+    partitions: int = Field(0, ge=0, le=PARTITIONS_MAX)
+    """Of the output; 0 for as many as the input has"""
+    old_rows: Annotated[OldRows, Field(strict=False)] = OldRows.ASK
+    """What to do with a backlog's rows that the table may have deleted and forgotten"""
 
 
 class TablesQuery(Query):
@@ -44,10 +63,15 @@ class LeftOutQuery(Query):
 
 
 class TableOptions(TypedDict):
-    """What is declared of a table."""
+    """What is declared of a table. An option that is absent has its default."""
 
     envelope: str
     read_only: bool
+    key_format: NotRequired[str]
+    value_format: NotRequired[str]
+    headers: NotRequired[list[str]]
+    partitions: NotRequired[int]
+    old_rows: NotRequired[str]
 
 
 class TableAdded(TableOptions):
@@ -113,7 +137,6 @@ ADD_TABLE: Final = Operation(
     "Share a keyed topic as a table, or change its options",
     description="A refusal changes nothing. With another envelope, the topic is read again.",
     body=NewTable,
-    audited_defaults=(("envelope", Envelope.NONE.value),),
     example={"topic": "orders"},
     dry_run=DryRun.IN_URL,
     answers={200: Answer(TableAdded), 409: refusal("`Table`", raised=TableError)},

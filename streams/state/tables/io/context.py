@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from connectors.supervisor import Fail
+from streams.federation.io.levels import Levels
 from streams.settings_topic import SettingsView
 from streams.state.partitions.owning.manager import PartitionManager
 from streams.state.partitions.owning.partition import OwnedPartition
@@ -31,6 +32,7 @@ class TableContext:
 
     manager: PartitionManager
     settings: SettingsView
+    levels: Levels
     topic_settings: Callable[[], TopicSettings]
     round_s: float
     key_space_refusal: Callable[[str], str]

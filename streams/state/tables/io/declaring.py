@@ -1,12 +1,13 @@
 """Adds and removes a region's tables for an operator. A refused table leaves no declaration."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
-from typing import Final, NamedTuple
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from typing import Any, Final, NamedTuple
 
 from connectors.log import TopicDescription
 from connectors.timing import now_s
 from schemas.errors import LogError, NotYetError, TableError, TopicMismatchError
+from schemas.levels import TABLE_OPTIONS
 from streams.state.merged.takeover import check_not_foreign, prepare_topic
 from streams.state.snapshots.format import MergedNote
 from streams.state.tables.declarations import (
@@ -26,12 +27,13 @@ POLL_S: Final = 0.05
 
 
 class Added(NamedTuple):
-    """What was declared before a table, and what its input is like.
+    """A table, what was declared before it, and what its input is like.
 
     Attributes:
         has_input: None if the table is read-only.
     """
 
+    table: Table
     previous: Table | None
     has_input: bool | None
     warnings: list[str]
@@ -54,12 +56,14 @@ class Declaring:
         self._stored = self._settings.table(PREFIX)
         self._lock = asyncio.Lock()
 
-    async def add(self, table: Table, *, has_envelope: bool, is_dry_run: bool) -> Added:
-        """Declare a table, and wait until it is admitted. Its operator may give no envelope."""
-        input_ = await self._input_of(table)
+    async def add(self, topic: str, options: Mapping[str, Any], *, is_dry_run: bool) -> Added:
+        """Declare a table, and wait until it is admitted. It keeps the options that are omitted."""
         async with self._lock:
             await self._settings.catch_up()
-            previous = min(self._tables.declared().get(table.topic, ()), default=None)
+            previous = min(self._tables.declared().get(topic, ()), default=None)
+            table = Table.from_setting(topic, {**(previous or Table(topic))._asdict(), **options})
+            has_envelope = "envelope" in options or not self._tables.is_unstated(topic)
+            input_ = await self._input_of(table)
             await self._check(table)
             seen = InputPreview()
             if input_ is not None:
@@ -71,7 +75,7 @@ class Declaring:
             elif refusal := await self._ask_owners(table.topic):
                 raise _refused(table, refusal)
         has_input = None if table.read_only else input_ is not None
-        return Added(previous, has_input, [*_warnings(table, seen)])
+        return Added(table, previous, has_input, [*_warnings(table, seen)])
 
     async def remove(self, topic: str, *, is_dry_run: bool) -> bool:
         """Delete a declaration, and nothing else; tell whether there was one."""
@@ -100,6 +104,8 @@ class Declaring:
     async def _check(self, table: Table) -> None:
         """Refuse what this node can tell by itself."""
         self._check_group()
+        if table.new_options:
+            await self._context.levels.require(TABLE_OPTIONS)
         if self._tables.in_files.get(table.topic, {table}) != {table}:
             raise _refused(table, "a node's state.tables has it with other options: change those")
         if refusal := self._context.key_space_refusal(table.topic):

@@ -6,6 +6,7 @@ from typing import Any, Final, NoReturn
 from connectors.retries import Retries
 from connectors.timing import Wakeup
 from schemas.errors import DwcpError, TableError, WriterFencedError
+from schemas.levels import TABLE_OPTIONS
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.ownership.assignment import Member
 from streams.state.tables import declarations
@@ -95,12 +96,21 @@ class Tables:
 
     def refusal(self, topic: str) -> str:
         """Return why a declared table cannot run; empty if no reason is known."""
-        if len(self.declared().get(topic, ())) > 1:
+        tables = self.declared().get(topic, set())
+        if len(tables) > 1:
             return (
                 "its options differ between `dwcp table add` and the nodes' state.tables: make "
                 "them equal"
             )
+        if any(map(self._awaits_upgrade, tables)):
+            names = ", ".join(min(tables).new_options)
+            return f"older nodes would ignore its {names}: upgrade all nodes of this region"
         return self.admission.refusal(topic)
+
+    def is_unstated(self, topic: str) -> bool:
+        """Tell whether no declaration gives a table's envelope."""
+        by_command = topic not in self.stored or self._unstated_by_command[topic]
+        return by_command and (topic not in self.in_files or topic in self._unstated_in_files)
 
     def status(self) -> list[TableStatus]:
         """Return this node's share of each table."""
@@ -124,11 +134,12 @@ class Tables:
     async def _reconcile(self) -> None:
         declared = self.declared()
         self.context.unstated.clear()
-        self.context.unstated.update(filter(self._is_unstated, declared))
+        self.context.unstated.update(filter(self.is_unstated, declared))
         wanted = {
             topic: min(tables)
             for topic, tables in declared.items()
             if self.has_joined and len(tables) == 1 and self.admission.is_admitted(topic)
+            if not self._awaits_upgrade(min(tables))
         }
         for topic, running in [*self.running.items()]:
             if wanted.get(topic) != running.table:
@@ -139,6 +150,9 @@ class Tables:
         self._follow_held()
         if self.has_joined:
             await self.admission.judge(declared)
+
+    def _awaits_upgrade(self, table: Table) -> bool:
+        return bool(table.new_options) and self.context.levels.region_level < TABLE_OPTIONS.level
 
     def _follow_held(self) -> None:
         """Scan a partition at most once, however many tables are new to it."""
@@ -152,11 +166,6 @@ class Tables:
 
         for running in self.running.values():
             running.follow(held, shape_ids_in)
-
-    def _is_unstated(self, topic: str) -> bool:
-        """Tell whether no declaration gives a table's envelope."""
-        by_command = topic not in self.stored or self._unstated_by_command[topic]
-        return by_command and (topic not in self.in_files or topic in self._unstated_in_files)
 
     def _status(self, table: Table) -> TableStatus:
         topic, running = table.topic, self.running.get(table.topic)

@@ -8,7 +8,14 @@ POST /tables:
   before: [POST /tables/remove: {topic: stock}]
   body: {topic: stock}
   parameters: {dry_run: true}
-  fields: {envelope: debezium, read_only: true}
+  fields:
+    envelope: debezium
+    read_only: true
+    key_format: long
+    value_format: bytes
+    headers: [tenant]
+    partitions: 3
+    old_rows: load
   shows: [has_input]
 POST /tables/remove:
   before: [POST /tables: {topic: stock}]
