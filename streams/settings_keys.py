@@ -118,6 +118,11 @@ class SettingPrefix(enum.StrEnum):
         _NOTE,
         "A format or schema that a table's input has used",
     )
+    TABLE_PARTITIONS = (
+        "table-partitions/TOPIC/REGION",
+        _NOTE,
+        "How many partitions a table's input has in another region",
+    )
     TABLE_VERDICT = ("table-verdict/TOPIC/PARTITION", _NOTE, "Whether a table's key-space is free")
     TABLE_REPLAY = (
         "table-replay/REQUEST",

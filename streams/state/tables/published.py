@@ -24,11 +24,12 @@ class PublishedRows:
     a tombstone, just before the new one is written.
     """
 
-    def __init__(self, start_offset: int = 0) -> None:
+    def __init__(self, start_offset: int = 0, version_format: bytes = b"%d") -> None:
         self.highest_version = 0
         self.next_offset = start_offset
         self.has_foreign_records = False
         self.last_delete: Delete | None = None
+        self._version_format = version_format
         self._rows: dict[str, bytes] = {}  # the value's hash, then the key
         self._doubtful_keys: dict[str, set[bytes]] = {}  # to be written whatever they hold
 
@@ -67,7 +68,7 @@ class PublishedRows:
         key, value = row or (None, None)
         if row and entry and not doubtful_keys and entry == _entry(*row):
             return []
-        version_header = (VERSION_HEADER, b"%d" % version)
+        version_header = (VERSION_HEADER, self._version_format % version)
         former_key = entry and entry[_HASH_BYTES:]
         records = []
         if doubtful_keys or former_key not in (None, key):
