@@ -11,13 +11,14 @@ from typing import Any, Final
 import structlog
 
 from schemas.changes import dump_text
-from schemas.errors import EventError, MalformedEventError, SchemaRegistryError
+from schemas.errors import EventError, SchemaRegistryError
 from schemas.framing import IdKind, SchemaName
 from schemas.partitioning import partition_of
 from schemas.writer_schemas import WriterSchema, is_same_encoding
 from streams.settings_keys import SettingPrefix
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.tables.formats import Shape
+from streams.state.tables.formats.errors import unreadable
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.rows import Row, row_change, state_records
 from streams.state.tables.shapes import SHAPE_TYPE, SHAPES_MAX, Part, Shapes, UsedShape
@@ -69,12 +70,14 @@ class ShapeCatalog:
 
     async def note_own(self, part: Part, shape: Shape, time_ms: int) -> None:
         """Note a shape of our input; raises `EventError` if there are too many."""
-        if len(self.shapes[part].own) >= SHAPES_MAX:
-            raise MalformedEventError(
-                f"its {part} has a schema beyond the {SHAPES_MAX:,} that a table may have: use "
-                "one of the earlier ones"
+        used = UsedShape(self._context.region, part, shape, time_ms)
+        if len(self.shapes[part].own) >= SHAPES_MAX and not used.is_universal:
+            raise unreadable(
+                f"its {part} has a schema beyond the {SHAPES_MAX:,} that a table may have: write "
+                "the row again with an earlier schema, or as JSON without one. In Kafka Connect, "
+                f"use the JsonConverter with {part}.converter.schemas.enable=false"
             )
-        await self._save([UsedShape(self._context.region, part, shape, time_ms)])
+        await self._save([used])
 
     def schema_id(self, part: Part, schema: WriterSchema) -> int | None:
         """Return a schema's id in our registry; None until `register` has got one."""
