@@ -10,7 +10,7 @@ from dwcp.client.recovery.keys import KeyChoice, KeysFailover
 from dwcp.client.recovery.logs import LogsFailover
 from dwcp.client.recovery.record import Record, RegionNode
 from dwcp.client.recovery.report import Ending, Outcome, listed
-from dwcp.client.recovery.tables import read_tables, unfollowed_after_failover
+from dwcp.client.recovery.tables import hurt_by_snapshots, read_tables, unfollowed_after_failover
 from dwcp.client.recovery.topics import TopicsFailover
 from dwcp.client.stranded import Json
 from schemas.errors import ConfigError, NodeError
@@ -134,7 +134,9 @@ async def plan_failover(
     if topics.is_due and not (record.stored.is_open and record.stored.not_copied):
         record.not_copied = _not_copied(outage, rows)
     failover.at_risk += _missing(record)
-    failover.at_risk += unfollowed_after_failover(survivor, await read_tables(survivor))
+    tables = await read_tables(survivor)
+    failover.at_risk += unfollowed_after_failover(survivor, tables)
+    failover.at_risk += hurt_by_snapshots(lost, tables, topics.report.names)
     return failover
 
 

@@ -7,6 +7,7 @@ from dwcp.client.recovery.record import RegionNode
 from schemas.errors import NodeError
 from streams.mirror.cutover.plan import Plan
 from streams.mirror.stranded.model import Choice
+from streams.state.tables.declarations import Envelope
 from streams.state.tables.overview import TableRow
 
 Tables = Mapping[str, TableRow]
@@ -25,6 +26,17 @@ async def read_tables(node: RegionNode) -> Tables:
 def unfollowed_after_failover(survivor: RegionNode, tables: Tables) -> list[str]:
     """Name the tables that will ignore the producers in the survivor."""
     return [_unfollowed(survivor, table) for table in tables.values() if table["read_only"]]
+
+
+def hurt_by_snapshots(lost: str, tables: Tables, topics: Collection[str]) -> list[str]:
+    """Name the tables in which a new connector's snapshot would replace the lost region's rows."""
+    return [
+        f"{name} is a table of change events, in which a snapshot would replace the last changes "
+        f"of {lost}: start its Debezium with snapshot.mode=no_data, before the database takes "
+        "writes"
+        for name in sorted(tables.keys() & {*topics})
+        if tables[name]["envelope"] == Envelope.DEBEZIUM
+    ]
 
 
 def unfollowed_after_failback(
