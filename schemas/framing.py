@@ -108,6 +108,13 @@ def name_in_headers(headers: Headers, *, is_key: bool = False) -> SchemaName | N
     return found
 
 
+def indexes_in_headers(headers: Headers, *, is_key: bool = False) -> bytes:
+    """Return what follows an id in Confluent's header: Protobuf's message indexes."""
+    kinds = KEY_ID_HEADERS if is_key else VALUE_ID_HEADERS
+    found = [_confluent_framing(value) for name, value in headers if kinds.get(name) is IdKind.ID]
+    return next((one.payload for one in reversed(found) if one), b"")
+
+
 def _confluent_framing(data: bytes) -> Framing | None:
     if is_framed(data):
         return Framing(SchemaName(IdKind.ID, str(schema_id_of(data))), data[PREFIX_BYTES:])

@@ -10,6 +10,7 @@ from fastavro.schema import SchemaParseException, parse_schema
 
 from schemas.datum_reader import NAMED, DatumReader, Type, View
 from schemas.errors import MalformedEventError
+from schemas.protobuf_schemas import files_in
 from schemas.registry import DECODE_ERRORS, fingerprint_of
 
 PARSED_MAX: Final = 256
@@ -25,6 +26,7 @@ class Format(enum.StrEnum):
 
     AVRO = "AVRO"
     JSON = "JSON"
+    PROTOBUF = "PROTOBUF"
     OTHER = "OTHER"
 
 
@@ -38,6 +40,7 @@ class WriterSchema(NamedTuple):
     Attributes:
         text: For Avro, JSON with full names and without docs, so that equal schemas have one text.
             For JSON Schema, the registry's text; empty if it refers to others.
+            For Protobuf, its files as `protobuf_schemas.joined` has them.
     """
 
     text: str
@@ -116,7 +119,10 @@ def parse(writer: WriterSchema) -> Parsed:
 
 
 def is_same_encoding(one: WriterSchema, other: WriterSchema) -> bool:
-    """Tell whether two Avro schemas differ at most in defaults and annotations."""
+    """Tell whether two schemas differ at most in defaults, annotations or imports' subjects."""
+    if one.format is other.format is Format.PROTOBUF:
+        ours, theirs = ([file.text for file in files_in(each.text)] for each in (one, other))
+        return ours == theirs
     try:
         return one == other or parse(one).fingerprint == parse(other).fingerprint
     except UnfitDataError:

@@ -4,9 +4,10 @@ from collections.abc import Mapping, Sequence
 
 from connectors.log import Headers, LogRecord
 from schemas.errors import EventError, UnknownSchemaError
-from schemas.writer_schemas import WriterSchema
 from streams.state.records.dead_letters import read_dead_letter
-from streams.state.tables.formats import read_key
+from streams.state.tables.declarations import DataFormat
+from streams.state.tables.formats import Shape, read_key
+from streams.state.tables.naming import format_of
 from streams.state.tables.rows import entity_id_in
 from streams.topics import DEADLETTER, table_of
 
@@ -15,12 +16,12 @@ class RowFinder:
     """Serves one search.
 
     Attributes:
-        key_schemas: By input, those that its rows have had.
+        key_shapes: By input, those that its rows have had. This region's come first.
         unread: The topics with keys whose schema is not among them.
     """
 
-    def __init__(self, key_schemas: Mapping[str, Sequence[WriterSchema]]) -> None:
-        self.key_schemas = key_schemas
+    def __init__(self, key_shapes: Mapping[str, Sequence[Shape]]) -> None:
+        self.key_shapes = key_shapes
         self.unread: set[str] = set()
 
     def entity_id(self, topic: str, record: LogRecord) -> str | None:
@@ -30,7 +31,7 @@ class RowFinder:
         if table_of(topic):
             return entity_id_in(record.headers)
         try:
-            if topic == DEADLETTER and self.key_schemas:
+            if topic == DEADLETTER and self.key_shapes:
                 return self._in_letter(record.value)
             return self._of_input(topic, record.key, record.headers)
         except UnknownSchemaError:
@@ -47,6 +48,8 @@ class RowFinder:
         return self._of_input(letter["topic"], letter["key"], headers)
 
     def _of_input(self, topic: str, key: bytes | None, headers: Headers) -> str | None:
-        if (schemas := self.key_schemas.get(topic)) is None:
+        if (shapes := self.key_shapes.get(topic)) is None:
             return None
-        return f"{topic}/{read_key(key, headers, lambda _name: schemas)[0]}"
+        schemas = [*dict.fromkeys(shape.schema for shape in shapes if shape.schema)]
+        format_ = format_of(shapes[0]) if shapes else DataFormat.AUTO
+        return f"{topic}/{read_key(key, headers, lambda _name: schemas, format_)[0]}"

@@ -93,13 +93,10 @@ async def test_add_fails_until_a_record_can_be_read(east):
     await run(east, "table add orders")
     east.produce("a", b"plain words")
     east.produce("b", None)
-    printed = await run(east, "table add orders", 1)
-    assert "no record of orders can be read" in printed
-    assert "plain text" in printed
-    await east.region.stop()
-    await east.region.start()
-    await asyncio.sleep(5)
-    await run(east, "table add orders", 1)
+    await asyncio.sleep(3)
+    for option in ("", " --dry-run"):
+        assert "--value-format string" in await run(east, f"table add orders{option}", 3)
+    await run(east, "table list --check", 1)
 
     east.produce("c", {})
     await run(east, "table add orders")

@@ -13,7 +13,6 @@ from connectors.log import Log, LogRecord
 from connectors.records import records_until
 from schemas.errors import EventError, LogError
 from schemas.partitioning import key_space_of
-from schemas.writer_schemas import WriterSchema
 from streams.cleanup_times import Described, RemovalDate, expiry
 from streams.clear_text.places import Places
 from streams.clear_text.remains import OWN_TOPICS, is_readable, subjects_in
@@ -25,6 +24,7 @@ from streams.mirror.mirror import Mirror
 from streams.security.gate import is_merged
 from streams.settings_topic import load_settings
 from streams.state.snapshots.format import MERGED_KEY, MergedNote
+from streams.state.tables.formats import Shape
 from streams.state.tables.io import catalog
 from streams.state.tables.shapes import Part, UsedShape
 from streams.topics import MERGED, SNAPSHOTS, table_of
@@ -128,8 +128,8 @@ class RemainsSearch:
     async def _search_here(self, wanted: _Wanted, search_s: float) -> Json:
         deadline = _Deadline(asyncio.get_running_loop().time() + search_s, search_s)
         inputs = filter(wanted.is_in, self._mirror.marks.origins.tables.topics)
-        rows = RowFinder({topic: await self._key_schemas(topic) for topic in [*inputs]})
-        names = await self._topics(wanted, rows.key_schemas)
+        rows = RowFinder({topic: await self._key_shapes(topic) for topic in [*inputs]})
+        names = await self._topics(wanted, rows.key_shapes)
         was_published = False
 
         def is_readable(topic: str, record: LogRecord) -> bool:
@@ -174,17 +174,19 @@ class RemainsSearch:
             row["is_unbounded"] = date.gone_by_s is None
         return stored, unsearched
 
-    async def _key_schemas(self, table: str) -> list[WriterSchema]:
-        schemas: dict[WriterSchema, None] = {}
+    async def _key_shapes(self, table: str) -> list[Shape]:
+        shapes: list[UsedShape] = []
 
         def on_shape(_name: str, value: Any) -> None:
             with contextlib.suppress(EventError):
                 used = UsedShape.from_json(value)
-                if used.part is Part.KEY and used.shape.schema is not None:
-                    schemas[used.shape.schema] = None
+                if used.part is Part.KEY:
+                    shapes.append(used)
 
         await load_settings(self._log, f"{catalog.PREFIX}{table}/", on_shape)
-        return [*schemas]
+        # Only a string that is no usual text has a shape of its own, and tells the format.
+        shapes.sort(key=lambda used: (used.region != self._region, used.is_universal))
+        return [used.shape for used in shapes]
 
     async def _topics(self, wanted: _Wanted, inputs: Collection[str]) -> list[str]:
         rows = self._mirror.to_json() + self._mirror.status.expected_rows()

@@ -7,7 +7,7 @@ import json
 import re
 import ssl
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from http import HTTPStatus
@@ -22,6 +22,7 @@ from connectors.kafka.auth.credentials import Password
 from schemas.addresses import registry_addresses
 from schemas.errors import SchemaRegistryError
 from schemas.framing import IdKind, SchemaName
+from schemas.protobuf_schemas import ProtoFile, files_in, joined
 from schemas.writer_schemas import Format, WriterSchema
 
 TIMEOUT_S: Final = 5.0
@@ -39,6 +40,7 @@ _INCOMPATIBLE: Final = 409
 _WRITTEN: Final = ("schema", "schemaType", "metadata", "ruleSet")  # all but the first are optional
 _DEFAULT_CONTEXT: Final = "."
 _VERSION_PROPERTY: Final = "confluent:version"
+_UNUSABLE: Final = WriterSchema("", Format.OTHER)
 
 
 class _Api(enum.Enum):
@@ -184,8 +186,12 @@ class Registry:
         It is None if we may not register the schema, and do not find it there. If it is refused as
         incompatible, the subject's compatibility is set to `NONE`.
         """
-        body = {"schema": schema_text} | ({} if format_ is Format.AVRO else {"schemaType": format_})
+        body: dict[str, Any] = {"schema": schema_text}
+        if format_ is not Format.AVRO:
+            body["schemaType"] = format_
         try:
+            if format_ is Format.PROTOBUF:
+                body = await self._with_imports(subject, files_in(schema_text))
             return await self._register(subject, body, is_copy=True)
         except _DeniedError:
             return None
@@ -266,26 +272,56 @@ class Registry:
         if not isinstance(answer["schema"], str):
             raise TypeError(answer["schema"])
         schema_type = answer.get("schemaType") or Format.AVRO
-        texts: dict[str, str] = {}
-        asked: set[str] = set()
+        if schema_type not in (Format.AVRO, Format.PROTOBUF):
+            text = "" if answer.get("references") else answer["schema"]
+            return WriterSchema.of(text, (), schema_type)
+        files: list[ProtoFile] = []
+        places: dict[str, int] = {}  # in `files`, by path; -1 while it is being fetched
 
-        async def gather(referrer: Mapping[str, Any], referrer_context: str) -> bool:
+        async def gather(referrer: Mapping[str, Any], own: tuple[str, str]) -> bool:
+            imports = []
             for one in referrer.get("references") or ():
-                subject = _split(one["subject"], referrer_context)
+                subject = _split(one["subject"], own[0])
                 path = self._version_path(subject, one["version"])
-                if path not in asked and len(asked) < _REFERENCES_MAX:
-                    asked.add(path)
+                if path not in places and len(places) < _REFERENCES_MAX:
+                    places[path] = -1
                     referred = await self._ask("GET", path, but=_NOT_FOUND)
-                    if referred is None or not await gather(referred, subject[0]):
+                    if referred is None or not await gather(referred, subject):
                         return False
-                    texts[path] = referred["schema"]
+                    places[path] = len(files) - 1
+                imports.append((one.get("name", ""), places.get(path, -1)))
+            files.append(ProtoFile(referrer["schema"], own[1], imports))
             return True
 
-        if schema_type == Format.AVRO and not await gather(answer, context):
+        if not await gather(answer, (context, "")):
             return None
-        if schema_type == Format.JSON and answer.get("references"):
-            return WriterSchema("", Format.JSON)
-        return WriterSchema.of(answer["schema"], texts.values(), schema_type)
+        if schema_type == Format.AVRO:
+            return WriterSchema.of(answer["schema"], [file.text for file in files[:-1]])
+        is_whole = all(place >= 0 for file in files for _, place in file.imports)
+        return WriterSchema(joined(files), Format.PROTOBUF) if is_whole else _UNUSABLE
+
+    async def _with_imports(self, subject: str, files: Sequence[ProtoFile]) -> dict[str, Any]:
+        """Return the last file as a registry takes it, once this one has all that it imports.
+
+        An import is used under its producer's subject if that has it here. The schema then gets the
+        id that this region's producers have for it, and so a key gets their bytes.
+        """
+        places: list[dict[str, Any]] = []
+
+        def body_of(file: ProtoFile) -> dict[str, Any]:
+            references = [{"name": name, **places[place]} for name, place in file.imports]
+            return {"schema": file.text, "schemaType": Format.PROTOBUF, "references": references}
+
+        for file in files[:-1]:
+            name, body, found = file.subject, body_of(file), None
+            with contextlib.suppress(_DeniedError):
+                found = await self._ask("POST", f"/subjects/{_quoted(name)}", body, but=_NOT_FOUND)
+            if found is None:
+                name = f"{subject}.{file.subject}"
+                await self._register(name, body, is_copy=True)
+                found = await self._ask("POST", f"/subjects/{_quoted(name)}", body)
+            places.append({"subject": name, "version": found["version"]})
+        return body_of(files[-1])
 
     async def _apicurio_schema(self, name: SchemaName) -> WriterSchema | None:
         """Ask Apicurio's own API, which alone knows these ids."""

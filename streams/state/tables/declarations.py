@@ -42,6 +42,8 @@ class DataFormat(enum.StrEnum):
     STRING = "string"
     INT = "int"
     LONG = "long"
+    JSON = "json"
+    AVRO = "avro"
     PROTOBUF = "protobuf"
 
 
@@ -99,6 +101,13 @@ class Table(NamedTuple):
             for name, default in self._field_defaults.items()
             if name not in ("envelope", "read_only") and options[name] != default
         }
+
+    @property
+    def way_of_reading(self) -> str:
+        """The options that decide what row a record is. If they change, the input is read again."""
+        named = [self.key_format, self.value_format, *self.headers]
+        is_usual = named == [DataFormat.AUTO, DataFormat.AUTO]
+        return self.envelope.value if is_usual else " ".join([self.envelope, *named])
 
     @property
     def output(self) -> str:

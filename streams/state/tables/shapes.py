@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple, Self
 
 from streams.state.tables.formats import JSON, TEXT, Shape, is_compatible
+from streams.state.tables.naming import has_same_ids, is_opaque
 
 SHAPE_TYPE: Final = "dwcp.shape"  # of the entities that tell other regions a `UsedShape`
 SHAPES_MAX: Final = 1_000  # of one table in one region
@@ -57,6 +58,7 @@ class Shapes:
     Attributes:
         known: All regions' shapes by name, the oldest first.
         own: Those of this region's input, the newest first.
+        used: The names of those that some input is known to have.
     """
 
     def __init__(self, region: str, part: Part, used: Iterable[UsedShape]) -> None:
@@ -64,6 +66,7 @@ class Shapes:
         universal = TEXT if part is Part.KEY else JSON
         self.known = {universal.name: universal} | {one.shape.name: one.shape for one in ordered}
         self.own = {one.shape.name: one.shape for one in reversed(ordered) if one.region == region}
+        self.used = {one.shape.name for one in ordered}
         self._part = part
 
     def is_publishable(self, shape: Shape) -> bool:
@@ -78,6 +81,8 @@ class Shapes:
     def choices(self, name: str | None) -> list[Shape] | None:
         """Return the shapes to try for a row, in order; None while its own is unknown.
 
+        There are none if the row would mean something else in each that the output may have.
+
         Args:
             name: Of the row's shape; None or empty if no table has written it.
         """
@@ -89,4 +94,11 @@ class Shapes:
         usable = [
             one for one in others if self.own or len(self.known) == 1 or one not in (TEXT, JSON)
         ]
+        if name:
+            usable = [one for one in usable if self._is_convertible(self.known[name], one)]
         return [*first, *(one for one in usable[:_TRIED_MAX] if one not in first)]
+
+    def _is_convertible(self, written: Shape, wanted: Shape) -> bool:
+        if self._part is Part.KEY:
+            return has_same_ids(written.name, wanted.name)
+        return not is_opaque(written) and not is_opaque(wanted)

@@ -141,4 +141,4 @@ def test_text_is_verbatim():
 def test_null_and_binary_keys_are_refused(data, kind, fault):
     with pytest.raises(EventError, match=fault) as refusal:
         key_of(data)
-    assert type(refusal.value) is kind
+    assert refusal.value.reason == kind().reason

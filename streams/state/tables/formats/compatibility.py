@@ -36,7 +36,7 @@ def is_compatible(one: Shape, other: Shape) -> bool:
         return False
     if bool(one.schema) != bool(other.schema):  # only one of them has an id before its data
         return False
-    if not one.codec:
+    if not one.codec:  # that includes Protobuf, whose readers skip what they do not know
         return (Trait.WRAPPED in one.traits) == (Trait.WRAPPED in other.traits)
     if one.definition == other.definition:
         return True

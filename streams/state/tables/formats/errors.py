@@ -14,6 +14,20 @@ class UnfitRowError(EventError):
     text_without_values = ""
 
 
+class WrongFormatError(MalformedEventError):
+    """A key or value has another format than its table reads."""
+
+    @classmethod
+    def of(cls, text: str) -> Self:
+        """Return one whose text quotes no value."""
+        return cls(text).logged_as(text)
+
+    @property
+    def reason(self) -> str:
+        """Dead letters have one reason for all that cannot be decoded."""
+        return MalformedEventError().reason
+
+
 class MisfitError(Exception):
     """A JSON value is not of a type. It never leaves this package, and quotes no value."""
 

@@ -1,11 +1,13 @@
-"""Names the formats that a table cannot read, for the errors of its keys and values."""
+"""Tells what a key or value seems to be, if a table cannot read it without a named format."""
 
+from collections.abc import Sequence
 from typing import Final
 
 from schemas.errors import EventError
 from schemas.framing import PREFIX_BYTES
+from schemas.protobuf_schemas import varint_at
 from schemas.safe_text import safe_text
-from streams.state.tables.formats.errors import unreadable
+from streams.state.tables.formats.errors import WrongFormatError
 
 _LONG_BYTES: Final = 8
 _LONG: Final = "a binary number from Kafka's LongSerializer"
@@ -21,14 +23,16 @@ _BY_LENGTH: Final = {
     _LONG_BYTES: f"{_LONG} or DoubleSerializer",
 }
 _OTHER: Final = "binary, such as MessagePack, CBOR, or Avro without a schema id"
-_REMEDIES: Final = {
-    "key": "write it as text, JSON, or Avro with a registry",
-    "value": "write it as JSON, or Avro with a registry",
+_FORMATS: Final = {  # any other is bytes
+    _LONG: "long",
+    _BY_LENGTH[_LONG_BYTES]: "long or bytes",
+    _BY_LENGTH[4]: "int or bytes",
+    "plain text": "string",
+    "XML": "string",
 }
 _VARINT, _SIZED = 0, 2  # wire types of Protobuf
 _FIXED_BYTES: Final = {1: 8, 5: 4}
 _FIELD_NUMBER_MAX: Final = 2_047  # greater ones are legal, but hint at another format
-_MORE: Final = 0x80
 
 
 def foreign_error(data: bytes, part: str) -> EventError:
@@ -42,13 +46,25 @@ def blaming_long(error: EventError, data: bytes, part: str) -> EventError:
         return error
     if data.startswith(bytes(PREFIX_BYTES)):  # registries count from 1
         return _error(_LONG, part)
-    doubt = f". If the {part} is {_LONG} instead, {_REMEDIES[part]}"
+    doubt = f". If the {part} is {_LONG} instead, give the table --{part}-format long"
     return type(error)(f"{error}{doubt}").logged_as(f"{safe_text(error)}{doubt}")
 
 
+def may_be_long(samples: Sequence[bytes]) -> bool:
+    """Tell whether keys or values may all be Longs, although some seem to name a schema."""
+    has_id = any(one[:1] == b"\0" for one in samples)
+    return has_id and all(len(one) == _LONG_BYTES for one in samples)
+
+
+def is_bare_scalar(json_text: bytes) -> bool:
+    """Tell whether JSON may as well be plain text, as `true` and `17` may."""
+    return json_text.strip()[:1] in b"-0123456789tfn"
+
+
 def _error(name: str, part: str) -> EventError:
-    return unreadable(
-        f"the {part} seems to be {name}, which a table cannot read: {_REMEDIES[part]}"
+    return WrongFormatError.of(
+        f"the {part} seems to be {name}: if the topic has such {part}s, give the table "
+        f"--{part}-format {_FORMATS.get(name, 'bytes')}"
     )
 
 
@@ -58,7 +74,7 @@ def _format_of(data: bytes) -> str:
             return name
     is_text = _is_text(data)
     if _is_protobuf(data) and (not is_text or data.startswith(b"\n")):
-        return "Protobuf"
+        return "Protobuf without a schema id"
     if is_text:
         return "XML" if data.lstrip().startswith(b"<") else "plain text"
     return _BY_LENGTH.get(len(data), _OTHER)
@@ -76,25 +92,15 @@ def _is_protobuf(data: bytes) -> bool:
     position = 0
     try:
         while position < len(data):
-            tag, position = _varint(data, position)
+            tag, position = varint_at(data, position)
             number, wire_type = divmod(tag, 8)
             if not 0 < number <= _FIELD_NUMBER_MAX:
                 return False
             if wire_type in (_VARINT, _SIZED):
-                value, position = _varint(data, position)
+                value, position = varint_at(data, position)
                 position += value if wire_type == _SIZED else 0
             else:
                 position += _FIXED_BYTES[wire_type]
     except LookupError:
         return False
     return position == len(data)
-
-
-def _varint(data: bytes, position: int) -> tuple[int, int]:
-    """Return a number and the position after it; raises `IndexError`."""
-    value = 0
-    for count, byte in enumerate(data[position : position + 10]):
-        value |= (byte & ~_MORE) << 7 * count
-        if byte < _MORE:
-            return value, position + count + 1
-    raise IndexError

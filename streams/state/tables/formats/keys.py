@@ -12,7 +12,8 @@ from typing import Any, Final
 from schemas.framing import Headers
 from schemas.input_forms import SchemasOf
 from schemas.writer_schemas import UnfitDataError
-from streams.state.tables.formats import connect, exact_json
+from streams.state.tables.declarations import DataFormat
+from streams.state.tables.formats import connect, exact_json, plain, protobuf
 from streams.state.tables.formats.codecs import Codec, Outline
 from streams.state.tables.formats.errors import MisfitError, UnfitRowError, unreadable
 from streams.state.tables.formats.exact_json import JSON_ERRORS, Style
@@ -39,7 +40,12 @@ _NULL_KEY: Final = (
 )
 
 
-def read_key(data: bytes | None, headers: Headers, schemas_of: SchemasOf) -> tuple[str, Shape]:
+def read_key(
+    data: bytes | None,
+    headers: Headers,
+    schemas_of: SchemasOf,
+    format_: DataFormat = DataFormat.AUTO,
+) -> tuple[str, Shape]:
     """Return the text of a record's key, and how it was written.
 
     Raises:
@@ -47,11 +53,15 @@ def read_key(data: bytes | None, headers: Headers, schemas_of: SchemasOf) -> tup
     """
     if data is None:
         raise unreadable(_NULL_KEY)
+    if format_ in plain.SHAPES:
+        return plain.read_key(data, plain.SHAPES[format_])
     try:
         found = unframed(data, headers, schemas_of, "key")
-        if isinstance(found, FramedJson):
-            return _read_framed(found)
-        return _typed_key(found) if isinstance(found, Reading) else _read_unframed(found)
+        if isinstance(found, bytes):
+            return _read_unframed(found)
+        if isinstance(found, protobuf.Message):
+            return protobuf.key_text(found), found.shape
+        return _typed_key(found) if isinstance(found, Reading) else _read_framed(found)
     except UnicodeDecodeError:
         raise foreign_error(data, "key") from None
     except JSON_ERRORS:
@@ -63,6 +73,10 @@ def write_key(text: str, shape: Shape) -> bytes:
     try:
         if shape.encoding is Encoding.TEXT:
             return _write_text(text, shape)
+        if shape.encoding in plain.ENCODINGS:
+            return plain.write_key(text, shape)
+        if shape.encoding is Encoding.PROTOBUF:
+            return protobuf.write_key(text, shape)
         return _write_typed(text, shape, shape.codec) if shape.codec else _write_json(text, shape)
     except MisfitError as misfit:
         fault = misfit.describe("the key")
@@ -77,7 +91,7 @@ def may_be_key(text: str, shape: Shape) -> bool:
         write_key(text, shape)
     except UnfitRowError:
         return False
-    if shape.encoding is Encoding.TEXT:
+    if shape.encoding in (Encoding.TEXT, Encoding.PROTOBUF, *plain.ENCODINGS):
         return True
     outline, is_string = _outline(shape), Trait.STRING in shape.traits
     return any(
@@ -88,6 +102,10 @@ def may_be_key(text: str, shape: Shape) -> bool:
 
 def form_of_keys(shape: Shape) -> str:
     """Return the text of a shape's keys, with `ANY_VALUE` in place of each value."""
+    if shape.encoding is Encoding.PROTOBUF:
+        return f"{protobuf.key_label(shape)}{ANY_VALUE} (in hex)"
+    if shape.encoding in plain.ENCODINGS:
+        return f"{ANY_VALUE} (in {'hex' if shape.encoding is Encoding.BYTES else 'decimal'})"
     outline = _outline(shape)
     if not outline.fields or _main_field(outline) is not None:
         return _label(outline) + ANY_VALUE

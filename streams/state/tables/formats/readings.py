@@ -3,7 +3,7 @@
 from typing import Any, NamedTuple
 
 from schemas.errors import EventError, UnknownSchemaError
-from schemas.framing import Framing, Headers, framings
+from schemas.framing import Framing, Headers, framings, indexes_in_headers
 from schemas.input_forms import SchemasOf
 from schemas.writer_schemas import Format, UnfitDataError, WriterSchema
 from streams.state.tables.formats import exact_json
@@ -11,6 +11,7 @@ from streams.state.tables.formats.avro import avro_codec
 from streams.state.tables.formats.connect import connect_codec
 from streams.state.tables.formats.errors import MisfitError, unreadable
 from streams.state.tables.formats.exact_json import JSON_ERRORS
+from streams.state.tables.formats.protobuf import Message, read_message
 from streams.state.tables.formats.shapes import Encoding, Shape, Trait, shape_of
 
 
@@ -28,7 +29,8 @@ class FramedJson(NamedTuple):
     schema: str
 
 
-Unframed = Reading | FramedJson | bytes
+Framed = Reading | FramedJson | Message
+Unframed = Framed | bytes
 
 
 def unframed(data: bytes, headers: Headers, schemas_of: SchemasOf, part: str) -> Unframed:
@@ -42,12 +44,15 @@ def unframed(data: bytes, headers: Headers, schemas_of: SchemasOf, part: str) ->
     ways = framings(data, headers, is_key=part == "key")
     if not ways or _is_json_object(data):  # a header may be left over from another record
         return data
-    readings: list[Reading | FramedJson] = []
+    readings: list[Framed] = []
     misfit: EventError | None = None
     for way in ways:
         for writer in schemas_of(way.schema):
+            payload = way.payload
+            if writer.format is Format.PROTOBUF and len(payload) == len(data):
+                payload = indexes_in_headers(headers, is_key=part == "key") + data
             try:
-                readings.append(_read(way.payload, writer))
+                readings.append(_read(payload, writer))
             except UnfitDataError as error:
                 misfit = _misfit(way, writer, part, error)
     if not readings:
@@ -75,7 +80,9 @@ def read_payload(schema: str, payload: Any, part: str) -> Reading:
     return Reading(value, shape_of(Encoding.CONNECT, schema, None, *traits))
 
 
-def _read(payload: bytes, writer: WriterSchema) -> Reading | FramedJson:
+def _read(payload: bytes, writer: WriterSchema) -> Framed:
+    if writer.format is Format.PROTOBUF:
+        return read_message(payload, writer)
     if writer.format is Format.AVRO:
         value = avro_codec(writer.text).decode(payload)
         return Reading(value, shape_of(Encoding.AVRO, writer.text))
@@ -88,7 +95,7 @@ def _unknown(way: Framing, part: str) -> EventError:
     """Logs do not get the id, since it may be the beginning of a binary key or value."""
     text = (
         f"the {part} is binary, or names a schema that this region's registry does not know: "
-        f"register the schema, or write the {part} as {'text or ' if part == 'key' else ''}JSON"
+        f"register the schema, or give the table a --{part}-format"
     )
     return UnknownSchemaError(f"{text} ({way.schema})").logged_as(text)
 
@@ -96,15 +103,17 @@ def _unknown(way: Framing, part: str) -> EventError:
 def _misfit(way: Framing, writer: WriterSchema, part: str, error: UnfitDataError) -> EventError:
     if writer.format is Format.OTHER:
         return unreadable(
-            f"the {part}'s {way.schema} is Protobuf, or no valid Avro, and a table cannot read "
-            "it: write Avro or JSON"
+            f"the {part}'s {way.schema} is no valid Avro, or of a kind that a table cannot read: "
+            "write Avro, JSON, or Protobuf with Confluent's framing"
         )
     text = f"the {part} cannot be read with its {way.schema}: check the producer's registry"
     return unreadable(text, str(error))
 
 
-def _content(reading: Reading | FramedJson) -> bytes:
-    """Return a reading as bytes, in which 1, 1.0 and true differ."""
+def _content(reading: Framed) -> bytes | Message:
+    """Return what a reading is compared by, in which 1, 1.0 and true differ."""
+    if isinstance(reading, Message):  # any schema seems to fit it
+        return reading
     return reading.data if isinstance(reading, FramedJson) else exact_json.dump(reading.value)
 
 

@@ -8,6 +8,7 @@ import json
 from typing import Any, Final, Self
 
 from schemas.errors import EventError
+from schemas.protobuf_schemas import files_in
 from schemas.writer_schemas import Format, WriterSchema
 from streams.state.tables.formats.avro import avro_codec
 from streams.state.tables.formats.codecs import SCHEMA_ERRORS, Codec
@@ -25,6 +26,15 @@ class Encoding(enum.StrEnum):
     JSON = "json"
     AVRO = "avro"
     CONNECT = "connect"
+    # 0.8.0 cannot read a shape with one of these, and so leaves its rows out.
+    PROTOBUF = "protobuf"
+    BYTES = "bytes"
+    STRING = "string"
+    INT = "int"
+    LONG = "long"
+
+
+_FORMATS: Final = {Encoding.AVRO: Format.AVRO, Encoding.PROTOBUF: Format.PROTOBUF}
 
 
 class Trait(enum.StrEnum):
@@ -42,14 +52,16 @@ class Shape:
     """How a key or a value was written. Python keeps the hash of its text, so hashing is cheap.
 
     Attributes:
-        definition: The text of its Avro or Connect schema; for text and JSON, of a JSON Schema.
+        definition: The text of its schema, which is a JSON Schema for text and JSON.
         members: The names in a key that is a JSON object without a schema, in their order.
+        indexes: Protobuf's message indexes as they were written, in hex.
     """
 
     encoding: Encoding
     definition: str = ""
     members: tuple[str, ...] | None = None
     traits: frozenset[Trait] = frozenset()
+    indexes: str = ""
 
     @classmethod
     def from_json(cls, described: Any) -> Self:
@@ -61,6 +73,7 @@ class Shape:
                 described.get("schema", ""),
                 None if members is None else tuple(map(str, members)),
                 frozenset(map(Trait, described.get("traits", ()))),
+                bytes.fromhex(described.get("indexes", "")).hex(),
             )
             shape._check(described)
         except (*SCHEMA_ERRORS, EventError) as error:
@@ -79,6 +92,8 @@ class Shape:
             described["members"] = [*self.members]
         if self.traits:
             described["traits"] = sorted(trait.value for trait in self.traits)
+        if self.indexes:
+            described["indexes"] = self.indexes
         return described
 
     @functools.cached_property
@@ -88,15 +103,15 @@ class Shape:
         if len(described) == 1:
             return self.encoding.value
         digest = hashlib.sha256(json.dumps(described, sort_keys=True).encode())
-        return digest.hexdigest()[:_NAME_DIGITS]
+        label = f"{self.encoding}-" if self.encoding is Encoding.PROTOBUF else ""  # see `naming`
+        return label + digest.hexdigest()[:_NAME_DIGITS]
 
     @functools.cached_property
     def schema(self) -> WriterSchema | None:
         """The schema whose id must precede the data."""
         if not self.definition or self.encoding is Encoding.CONNECT:
             return None
-        is_avro = self.encoding is Encoding.AVRO
-        return WriterSchema(self.definition, Format.AVRO if is_avro else Format.JSON)
+        return WriterSchema(self.definition, _FORMATS.get(self.encoding, Format.JSON))
 
     @functools.cached_property
     def codec(self) -> Codec | None:
@@ -115,6 +130,8 @@ class Shape:
         json.dumps(described, ensure_ascii=False).encode()  # it may have half a surrogate pair
         if (needs_schema and not self.definition) or (self.codec and self.members is not None):
             raise ValueError("its members do not go together")
+        if self.encoding is Encoding.PROTOBUF:
+            files_in(self.definition)
 
 
 @functools.lru_cache(maxsize=_SHAPES_KEPT)

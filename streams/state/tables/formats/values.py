@@ -8,8 +8,8 @@ from schemas.errors import MalformedEventError
 from schemas.framing import Headers
 from schemas.input_forms import SchemasOf
 from schemas.kernel.selection import kernel
-from streams.state.tables.declarations import Envelope
-from streams.state.tables.formats import connect, debezium, exact_json
+from streams.state.tables.declarations import DataFormat, Envelope
+from streams.state.tables.formats import connect, debezium, exact_json, plain, protobuf
 from streams.state.tables.formats.errors import MisfitError, UnfitRowError, unreadable
 from streams.state.tables.formats.exact_json import JSON_ERRORS
 from streams.state.tables.formats.foreign import foreign_error
@@ -61,15 +61,23 @@ def read_value(
 
 
 def read_content(
-    data: bytes | None, headers: Headers, schemas_of: SchemasOf, envelope: Envelope
+    data: bytes | None,
+    headers: Headers,
+    schemas_of: SchemasOf,
+    envelope: Envelope,
+    format_: DataFormat = DataFormat.AUTO,
 ) -> Content:
     """As `read_value`, with the source of a change event."""
     if data is None:
         return None, None
+    if shape := plain.SHAPES.get(format_):
+        return (plain.read_value(data, shape), shape), None
     found: Unframed | None = None
     try:
         found = unframed(data, headers, schemas_of, "value")
         if envelope is Envelope.NONE:
+            if isinstance(found, protobuf.Message):
+                return (plain.bytes_document(found.data), found.shape), None
             event, row = None, _read_row(found)
         else:
             event = _opened_event(found)
@@ -106,6 +114,10 @@ def is_event_row(document: str) -> bool:
 def write_value(document: str, shape: Shape) -> bytes:
     """Return a row in a shape, without framing; raises `UnfitRowError`."""
     try:
+        if shape.encoding in plain.ENCODINGS:
+            return plain.write_value(document, shape)
+        if shape.encoding is Encoding.PROTOBUF:
+            return protobuf.write_value(document, shape)
         data = document.encode()
         if codec := shape.codec:
             row = exact_json.load(data)
@@ -122,7 +134,7 @@ def write_value(document: str, shape: Shape) -> bytes:
     raise UnfitRowError(f"{fault}: correct the row, or write one here with a schema that takes it")
 
 
-def _read_row(found: Unframed) -> Row | None:
+def _read_row(found: Reading | FramedJson | bytes) -> Row | None:
     if isinstance(found, Reading):
         return _typed_row(found)
     if isinstance(found, FramedJson) and found.schema:
@@ -146,6 +158,10 @@ def _json_in(found: FramedJson | bytes) -> bytes:
 
 def _opened_event(found: Unframed) -> _Event | None:
     """Return None for Connect's form of a tombstone."""
+    if isinstance(found, protobuf.Message):
+        raise unreadable(
+            "a change event in Protobuf cannot be opened: have the connector write Avro or JSON"
+        )
     if isinstance(found, Reading):
         return _Event(found.value, Encoding.AVRO, found.shape.definition)
     data = _json_in(found)

@@ -17,6 +17,7 @@ from streams.state.tables.declarations import (
     UNSTATED_KEY,
     Table,
 )
+from streams.state.tables.io.format_checks import FormatChecks
 from streams.state.tables.io.preview import InputPreview, preview
 from streams.state.tables.io.reader import has_plain_rows
 from streams.state.tables.io.tables import Tables
@@ -65,9 +66,7 @@ class Declaring:
             has_envelope = "envelope" in options or not self._tables.is_unstated(topic)
             input_ = await self._input_of(table)
             await self._check(table)
-            seen = InputPreview()
-            if input_ is not None:
-                seen = await preview(self._context, table, input_, has_envelope=has_envelope)
+            seen = await self._preview(table, input_, has_envelope=has_envelope)
             if seen.has_events and table != previous and has_plain_rows(self._context, table.topic):
                 raise _refused(table, EVENTS_TEXT)
             if not is_dry_run:
@@ -100,6 +99,19 @@ class Declaring:
         if isinstance(description, LogError):
             raise description if description.is_retryable else _refused(table, str(description))
         return description
+
+    async def _preview(
+        self, table: Table, input_: TopicDescription | None, *, has_envelope: bool
+    ) -> InputPreview:
+        catalog = self._tables.catalog(table.topic)
+        try:
+            if not table.read_only:
+                FormatChecks(self._context, table, catalog).check_declared()
+            if input_ is None:
+                return InputPreview()
+            return await preview(self._context, table, catalog, input_, has_envelope=has_envelope)
+        except TableError as error:
+            raise _refused(table, str(error)) from error
 
     async def _check(self, table: Table) -> None:
         """Refuse what this node can tell by itself."""

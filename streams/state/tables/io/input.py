@@ -31,6 +31,7 @@ from streams.state.tables.declarations import Table
 from streams.state.tables.erasures import Erased, InputRecord
 from streams.state.tables.io.catalog import ShapeCatalog
 from streams.state.tables.io.context import TableContext
+from streams.state.tables.io.format_checks import FormatChecks
 from streams.state.tables.io.partition import TablePartition
 from streams.state.tables.io.reader import FetchedRows, NoRegistryError, RowReader
 from streams.topics import SHIPPED_BYTES_MAX
@@ -106,6 +107,7 @@ class TableInput:
         self._table = table
         self._topic = table.topic
         self._catalog = catalog
+        self._formats = FormatChecks(context, table, catalog)
         self._input: _Input | None = None
         self._awaited: _Input | None = None  # the earliest look whose ends are not reached
         self._reached_s: float | None = None  # when the look before that one was taken
@@ -184,8 +186,10 @@ class TableInput:
         if (seen := await self._look()) is None:
             await asyncio.sleep(CHECK_S)
             return
+        self._formats.check_declared()
+        reading = self._table.way_of_reading
         for partition in self.partitions.values():
-            await partition.resume(seen.topic_id, self._table.envelope, seen.ends, seen.failures)
+            await partition.resume(seen.topic_id, reading, seen.ends, seen.failures)
         await self._report_lost_tombstones(seen)
         await self._pass_deleted(seen)
         self._note_input(seen)
@@ -286,7 +290,9 @@ class TableInput:
     async def _load_rows(
         self, ranges: Sequence[RecordRange], ends: Mapping[int, EpochOffset]
     ) -> None:
-        reader = await self.reader(record for part in ranges for record in part.records)
+        records = [record for part in ranges for record in part.records]
+        reader = await self.reader(records)
+        await self._formats.check_records(reader, records, needs_row=False)
         offsets = {number: partition.offsets for number, partition in self.partitions.items()}
         fetched = await reader.read(ranges, offsets)
         _check_registry(fetched)

@@ -6,12 +6,13 @@ from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Final, NamedTuple
 
-from connectors.log import PartitionOffsets, TopicDescription
+from connectors.log import LogRecord, PartitionOffsets, TopicDescription
 from schemas.errors import LogError
 from streams.state.snapshots.store import TABLE_INPUT_NOTE
 from streams.state.tables.declarations import Table
 from streams.state.tables.io.catalog import ShapeCatalog
 from streams.state.tables.io.context import TableContext
+from streams.state.tables.io.format_checks import FormatChecks
 from streams.state.tables.io.reader import RowReader
 from streams.state.tables.positions import InputNote
 from streams.topics import SHIPPED_BYTES_MAX
@@ -34,14 +35,31 @@ class InputPreview(NamedTuple):
 
 
 async def preview(
-    context: TableContext, table: Table, input_: TopicDescription, *, has_envelope: bool
+    context: TableContext,
+    table: Table,
+    catalog: ShapeCatalog,
+    input_: TopicDescription,
+    *,
+    has_envelope: bool,
 ) -> InputPreview:
-    """Look at a table's input; raises `LogError`. A partition that does not answer is left out."""
+    """Look at a table's input. A partition that does not answer is left out.
+
+    Raises:
+        TableError: Its records do not have the table's formats, or those would be a guess.
+        LogError: Kafka is away.
+    """
     log = context.manager.context.log
     tps = [(table.topic, number) for number in range(input_.info.partition_count)]
     answers = (await log.partition_offsets(tps)).items()
     bounds = {n: offsets for (_, n), offsets in answers if isinstance(offsets, PartitionOffsets)}
-    has_events = not has_envelope and await _has_events(context, table, bounds)
+    reader = RowReader(context, table, catalog, SHIPPED_BYTES_MAX)
+    records = await _sampled(context, table.topic, bounds)
+    has_events = False
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(SAMPLE_S):
+            checks = FormatChecks(context, table, catalog)
+            await checks.check_records(reader, records, needs_row=True)
+            has_events = not has_envelope and any([await reader.is_event(one) for one in records])
     is_only_compacted = input_.effective_settings.get("cleanup.policy") == "compact"
     if is_only_compacted or _is_resumed(context, table, input_.info.topic_id):
         return InputPreview(has_events)
@@ -53,21 +71,18 @@ def _is_resumed(context: TableContext, table: Table, topic_id: str) -> bool:
     """Tell whether the table has read this input before. It then reports losses as letters."""
     texts = (owned.notes.get(TABLE_INPUT_NOTE + table.topic) for owned in context.held.values())
     notes = map(InputNote.decode, texts)
-    return any((note.topic_id, note.envelope) == (topic_id, table.envelope) for note in notes)
+    return any((one.topic_id, one.envelope) == (topic_id, table.way_of_reading) for one in notes)
 
 
-async def _has_events(
-    context: TableContext, table: Table, bounds: Mapping[int, PartitionOffsets]
-) -> bool:
-    log = context.manager.context.log
-    reader = RowReader(context, table, ShapeCatalog(context, table.topic), SHIPPED_BYTES_MAX)
+async def _sampled(
+    context: TableContext, topic: str, bounds: Mapping[int, PartitionOffsets]
+) -> list[LogRecord]:
+    log, records = context.manager.context.log, list[LogRecord]()
     with contextlib.suppress(LogError, TimeoutError):
         async with asyncio.timeout(SAMPLE_S):
             for number, start, end in _samples(bounds):
-                for record in (await log.read(table.topic, number, start, end)).records:
-                    if await reader.is_event(record):
-                        return True
-    return False
+                records += (await log.read(topic, number, start, end)).records
+    return records
 
 
 def _samples(bounds: Mapping[int, PartitionOffsets]) -> Iterator[tuple[int, int, int]]:
@@ -76,4 +91,4 @@ def _samples(bounds: Mapping[int, PartitionOffsets]) -> Iterator[tuple[int, int,
     for number, start, end in islice(filled, SAMPLE_PARTITIONS):
         yield number, max(start, end - SAMPLE_OFFSETS), end
         if end - start > SAMPLE_OFFSETS:
-            yield number, start, start + SAMPLE_OFFSETS
+            yield number, start, min(start + SAMPLE_OFFSETS, end - SAMPLE_OFFSETS)

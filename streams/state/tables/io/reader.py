@@ -26,8 +26,9 @@ from schemas.partitioning import partition_of
 from schemas.writer_schemas import WriterSchema
 from streams.state.records.dead_letters import Place
 from streams.state.tables.declarations import EVENTS_TEXT, Envelope, Table
-from streams.state.tables.formats import Shape, read_content, read_key, read_source
+from streams.state.tables.formats import Shape, plain, read_content, read_key, read_source
 from streams.state.tables.formats.debezium import EventSource
+from streams.state.tables.formats.errors import WrongFormatError
 from streams.state.tables.formats.foreign import blaming_long
 from streams.state.tables.formats.values import Content, is_event_row
 from streams.state.tables.io.catalog import ShapeCatalog
@@ -35,6 +36,7 @@ from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.event_times import EventTimes, as_sent
 from streams.state.tables.io.key_spaces import ids_in
 from streams.state.tables.io.partition import InputRow
+from streams.state.tables.naming import clash_refusal, is_of_format
 from streams.state.tables.rows import CHANGE_BYTES, Row, entity_type_of, is_echo
 from streams.state.tables.shapes import Part
 from streams.topics import STATE
@@ -118,12 +120,20 @@ class RowReader:
 
     async def entity_id_of(self, record: LogRecord) -> str | None:
         """Return whose row a record is; None if its key cannot be read."""
-        read = partial(read_key, record.key, record.headers)
         with contextlib.suppress(EventError):
-            return f"{self._table.topic}/{read(self._key_schemas.__getitem__)[0]}"
-        with contextlib.suppress(EventError):
-            return f"{self._table.topic}/{(await self._decode(record, Part.KEY, read))[0]}"
+            return f"{self._table.topic}/{(await self._key(record))[0]}"
         return None
+
+    async def shape_of(self, record: LogRecord, part: Part) -> Shape | None:
+        """Return how a key or value is written; None if it deletes. It notes nothing.
+
+        Raises:
+            EventError, SchemaRegistryError: It cannot be read.
+        """
+        read = await self._key(record) if part is Part.KEY else (await self._content(record))[0]
+        if read is not None:
+            self._check_format(part, read[1])
+        return None if read is None else read[1]
 
     async def is_event(self, record: LogRecord) -> bool:
         """Tell whether the row of a record would be a whole change event."""
@@ -165,11 +175,7 @@ class RowReader:
         try:
             if key is None:  # Debezium's truncate has none, and its value tells the cause
                 await self._content(record)
-            try:
-                key_text, key_shape = read_key(key, headers, self._key_schemas.__getitem__)
-            except EventError:
-                read = partial(read_key, key, headers)
-                key_text, key_shape = await self._decode(record, Part.KEY, read)
+            key_text, key_shape = await self._key(record)
             entity_id = f"{self._table.topic}/{key_text}"
             number = partition_of(entity_id, self._partition_count)
             if offset < wanted.get(number, offset + 1):
@@ -188,11 +194,23 @@ class RowReader:
         read = partial(read_source, record.value or b"", record.headers)
         return await self._decode(record, Part.VALUE, read)
 
-    async def _content(self, record: LogRecord) -> Content:
-        value, headers, envelope = record.value, record.headers, self._table.envelope
+    async def _key(self, record: LogRecord) -> tuple[str, Shape]:
+        key, headers, format_ = record.key, record.headers, self._table.key_format
         try:
-            return read_content(value, headers, self._value_schemas.__getitem__, envelope)
+            return read_key(key, headers, self._key_schemas.__getitem__, format_)
         except EventError:
+            if format_ in plain.SHAPES:  # what looks like an id is none
+                raise
+            return await self._decode(record, Part.KEY, partial(read_key, key, headers))
+
+    async def _content(self, record: LogRecord) -> Content:
+        value, headers = record.value, record.headers
+        envelope, format_ = self._table.envelope, self._table.value_format
+        try:
+            return read_content(value, headers, self._value_schemas.__getitem__, envelope, format_)
+        except EventError:
+            if format_ in plain.SHAPES:
+                raise
             read = partial(read_content, value, headers, envelope=envelope)
             return await self._decode(record, Part.VALUE, read)
 
@@ -205,11 +223,26 @@ class RowReader:
         if self._doubts_envelope and document and '"op"' in document:
             self._check_envelope(document)
         if not self._catalog.is_own(Part.KEY, key_shape):
-            await self._catalog.note_own(Part.KEY, key_shape, record.record_time_ms)
+            await self._note_shape(Part.KEY, key_shape, record)
         if value_shape is not None and not self._catalog.is_own(Part.VALUE, value_shape):
-            await self._catalog.note_own(Part.VALUE, value_shape, record.record_time_ms)
+            await self._note_shape(Part.VALUE, value_shape, record)
         value_name = "" if value_shape is None else value_shape.name
         return Row(entity_id, entity_type_of(key_shape.name, value_name), document), source
+
+    async def _note_shape(self, part: Part, shape: Shape, record: LogRecord) -> None:
+        self._check_format(part, shape)
+        used = self._catalog.shapes[part].used
+        if part is Part.KEY and (refusal := clash_refusal(shape.name, used)):
+            raise WrongFormatError.of(refusal)
+        await self._catalog.note_own(part, shape, record.record_time_ms)
+
+    def _check_format(self, part: Part, shape: Shape) -> None:
+        format_ = self._table.key_format if part is Part.KEY else self._table.value_format
+        if not is_of_format(shape, format_):
+            raise WrongFormatError.of(
+                f"the {part} is {shape.encoding}, not {format_}: correct the producer, or the "
+                f"table's --{part}-format"
+            )
 
     async def _decode(self, record: LogRecord, part: Part, read: Callable[[SchemasOf], _T]) -> _T:
         """Read a key or value again, after asking the registry."""

@@ -1,5 +1,6 @@
 """Writes a table's rows in the input's format, with ids of this region's registry."""
 
+import contextlib
 import math
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -12,8 +13,10 @@ from streams.state.crdt.entity import Entity
 from streams.state.merged.encrypted import in_parts
 from streams.state.merged.output import LeftOutError
 from streams.state.merged.records import document_text
+from streams.state.tables.declarations import DataFormat
 from streams.state.tables.formats import Shape, check_same_records, read_key, write_key, write_value
 from streams.state.tables.io.catalog import ShapeCatalog
+from streams.state.tables.naming import format_of
 from streams.state.tables.published import Written
 from streams.state.tables.rows import RowType, row_type_of
 from streams.state.tables.shapes import Part
@@ -88,10 +91,12 @@ class RowWriter:
 
     def entity_id_of(self, key: bytes) -> str:
         """Return whose key a record of the output has; an id that no row has if it is nobody's."""
-        try:
-            return f"{self._topic}/{read_key(key, (), self._catalog.key_schemas)[0]}"
-        except EventError:
-            return _STRAY + key.hex()
+        shapes = self._catalog.shapes[Part.KEY]
+        named = {format_of(one) for one in (shapes.own or shapes.known).values()}
+        for format_ in (*sorted(named - {DataFormat.AUTO}), DataFormat.AUTO):
+            with contextlib.suppress(EventError):
+                return f"{self._topic}/{read_key(key, (), self._catalog.key_schemas, format_)[0]}"
+        return _STRAY + key.hex()
 
     def _new_plan(self, entity_type: str) -> _Plan:
         plan = self._plan(entity_type)
@@ -109,6 +114,11 @@ class RowWriter:
                 return _Plan(
                     lacking=f"has a {part} whose schema has not arrived: check the links, and that "
                     f"residency lets the key-space {self._output} come here"
+                )
+            if not shapes:
+                return _Plan(
+                    lacking=f"has a {part} in another format than this region's input: use the "
+                    f"same serializer and --{part}-format in all regions"
                 )
             prefixes = [self._prefix(part, shape) for shape in shapes]
             if prefixes[0] is None:

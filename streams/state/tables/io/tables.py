@@ -112,6 +112,12 @@ class Tables:
         by_command = topic not in self.stored or self._unstated_by_command[topic]
         return by_command and (topic not in self.in_files or topic in self._unstated_in_files)
 
+    def catalog(self, topic: str) -> ShapeCatalog:
+        """Return the shapes of a topic, whether or not it is a table now."""
+        if topic not in self._catalogs:
+            self._catalogs[topic] = ShapeCatalog(self.context, topic)
+        return self._catalogs[topic]
+
     def status(self) -> list[TableStatus]:
         """Return this node's share of each table."""
         return [self._status(min(tables)) for tables in self.declared().values()]
@@ -145,7 +151,7 @@ class Tables:
             if wanted.get(topic) != running.table:
                 await self.running.pop(topic).close()
         for topic in sorted(wanted.keys() - self.running.keys()) if self.has_joined else ():
-            self.running[topic] = RunningTable(self.context, wanted[topic], self._catalog(topic))
+            self.running[topic] = RunningTable(self.context, wanted[topic], self.catalog(topic))
             self._started.set()
         self._follow_held()
         if self.has_joined:
@@ -193,11 +199,6 @@ class Tables:
             _add_skipped(status, running, self.context.letters)
         return status
 
-    def _catalog(self, topic: str) -> ShapeCatalog:
-        if topic not in self._catalogs:
-            self._catalogs[topic] = ShapeCatalog(self.context, topic)
-        return self._catalogs[topic]
-
     def _on_declaration(self, topic: str, value: Any) -> None:
         self._changed.set()
         if value is None:
@@ -213,7 +214,7 @@ class Tables:
 
     def _on_shape(self, key: str, value: Any) -> None:
         topic, _, name = key.partition("/")
-        self._catalog(topic).learn(name, value)
+        self.catalog(topic).learn(name, value)
 
     def _forget_shapes(self) -> None:
         for shapes in self._catalogs.values():
