@@ -8,8 +8,10 @@ from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
 from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.table_inputs import TableInputs
+from streams.mirror.stranded.copied_offsets import CopiedOffsets
 from streams.monitoring.problems import Problem
 from streams.ownership.assignment import Member
+from streams.state.tables.io.choosing import Choices
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.replay_requests import ReplayServer
 from streams.state.tables.io.tables import Tables
@@ -39,6 +41,10 @@ class TablesModule(Module):
                 node.fail,
                 before_rows=[node.restrictions.before_rows, self._inputs.cut],
                 erasures=self._inputs.erasures,
+                is_copy=node.row_rules.is_copy,
+                copied_offsets=CopiedOffsets(node.settings.log).of,
+                first_loaded_ms=node.row_rules.marks.marked_ms,
+                choices=Choices(node.settings),
             )
         )
         self._replays = ReplayServer(self.tables)

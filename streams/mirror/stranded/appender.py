@@ -37,6 +37,7 @@ from streams.security.kafka_access import group_of
 MARKER_POLL_S: Final = 0.05
 MARKER_POLLS: Final = 200
 TOMBSTONES_AT_ONCE: Final = 1_000
+PROGRESS_PREFIX: Final = b'["failback/'  # of each `_key`
 _DELETED: Final = "/deleted"  # in `Progress.next_offsets`; no region has this name
 _SLOT: Final = (topics.MIRROR, 0)
 

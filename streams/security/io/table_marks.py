@@ -20,11 +20,13 @@ class TableMarks:
     Attributes:
         topics: Those whose restrictions bind the key-space with their name.
         unsaved: Those of them that `dwcp.settings` does not have, or has lost.
+        marked_ms: When the others were stored, in Unix milliseconds.
     """
 
     def __init__(self, view: SettingsView) -> None:
         self.topics: set[str] = set()
         self.unsaved: set[str] = set()
+        self.marked_ms: dict[str, int] = {}
         self._view = view
         view.subscribe_records(PREFIX, self._on_record, lambda: self.unsaved.update(self.topics))
 
@@ -43,3 +45,4 @@ class TableMarks:
         topic = key_of(record).removeprefix(PREFIX)
         self.topics.add(topic)
         self.unsaved.discard(topic)
+        self.marked_ms.setdefault(topic, record.record_time_ms)

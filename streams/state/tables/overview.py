@@ -66,6 +66,8 @@ class TableRow(TypedDict):
     """The input has had records, but none with a row that could be read"""
     echoes: int
     """Records that were skipped as copies of the output's, counted as `dead_letters`"""
+    late_records: int
+    """Records that followed a row, but were over five minutes older and lost; counted likewise"""
 
 
 def joined_tables(shares: Iterable[TableStatus], partition_count: int) -> list[TableRow]:
@@ -125,6 +127,7 @@ def _joined(shares: Sequence[TableStatus], partition_count: int) -> TableRow:
         "letter_cause": max(share.get("letter_cause", "") for share in current),
         "is_unreadable": _is_unreadable(loading),
         "echoes": sum(share.get("echoes", 0) for share in current),
+        "late_records": sum(share.get("late_records", 0) for share in current),
     }
 
 

@@ -57,6 +57,11 @@ class InputNote(NamedTuple):
         note = cls(topic_id, envelope, reading, positions, fields["advanced_ms"], ends)
         return note._replace(has_rows=has_rows, has_letters=fields.get("has_letters", False))
 
+    @property
+    def has_read(self) -> bool:
+        """Whether the table has had a record, in this reading or an earlier one."""
+        return bool(self.reading or self.has_rows or self.fetched_ends)
+
     def encode(self) -> bytes:
         """Write it as JSON."""
         return json.dumps(self._asdict(), separators=(",", ":")).encode()

@@ -8,6 +8,8 @@ in the first quarter of an hour inside that limit, its *window*. The millisecond
 is the record's hour since 1970, and a bit of the count says so. Windows move on with the clock, so
 `_outranks` decides between such rows, and the winner's region keeps it in the later window.
 
+A record that is known to follow another writer's row stands just above it, unless it is *late*.
+
 A record from the future counts as written when it is loaded. In a backlog, it can so beat a write
 that was really later.
 """
@@ -25,6 +27,7 @@ from schemas.stamp_counts import (
 )
 
 APPEND_MS_MAX: Final = 300_000  # between stamping a row and appending it
+LATE_MS: Final = 300_000  # by which a record may be older than a row that it follows
 WINDOW_MS: Final = 900_000  # hours until 2072
 SNAPSHOT_MS: Final = 0  # the time of a snapshot's row, which does not say when it was written
 _HOUR_MS: Final = 3_600_000
@@ -71,6 +74,11 @@ def is_old(stamp: int) -> bool:
     return OLD_ROW_BIT <= count_of(stamp) < RESCUE_COUNT_MIN
 
 
+def has_lane(stamp: int) -> bool:
+    """Tell whether a stamp is a record's, and not that of a write over HTTP or of an erasure."""
+    return LANE_COUNT_MIN <= _lane_in(stamp) < OLD_ROW_BIT
+
+
 def row_stamp(timing: Timing, current: Current | None, now_ms: int) -> int | None:
     """Return a record's stamp; None if it must not replace the key's row. `now_ms` is Kafka's."""
     window_ms = _window_ms(now_ms)
@@ -92,6 +100,18 @@ def row_stamp(timing: Timing, current: Current | None, now_ms: int) -> int | Non
     if is_old(stamp):
         stamp = _old_stamp(window_ms, max(_hour_of(stamp), _hour_of(current.stamp)), timing.lane)
     return stamp if stamp >= current.stamp else _in_lane(current.stamp, timing.lane)
+
+
+def following_stamp(timing: Timing, row: int, now_ms: int) -> int | None:
+    """Return the stamp of a record that follows a row with a later time; None if it is late.
+
+    For example, after a row of 12:00, a record of 11:55 counts as 12:00:00.001. One of 11:54 loses.
+    """
+    row_ms = stamp_wall_ms(row)
+    is_exact = not is_old(row) and row_ms >= _window_ms(now_ms)
+    if not is_exact or timing.time_ms < row_ms - LATE_MS:
+        return None
+    return pack_stamp(row_ms + 1, timing.lane)
 
 
 def stamp_after_erasure(timing: Timing, current: Current | None, now_ms: int) -> int | None:
@@ -182,9 +202,7 @@ def _time_against(timing: Timing, own: int) -> int:
     """
     if timing.sent_ms is None:
         return timing.time_ms
-    lane = _lane_in(own)
-    is_lane = LANE_COUNT_MIN <= lane < OLD_ROW_BIT
-    is_reread = is_lane and (lane ^ timing.lane) >> _PARTITION_BITS != 0
+    is_reread = has_lane(own) and (_lane_in(own) ^ timing.lane) >> _PARTITION_BITS != 0
     if is_reread or timing.is_undated:
         return max(timing.time_ms, timing.sent_ms)
     return timing.time_ms

@@ -34,6 +34,7 @@ class TableStatus(TypedDict):
         letter_cause: Of the node's last letter; empty before its first.
         has_rows, has_letters: Whether a record of the input could, and could not be read.
         echoes: Records that were skipped as copies of the output's, counted as `dead_letters`.
+        late_records: Those that followed a row, but were too old to replace it; counted likewise.
     """
 
     topic: str
@@ -58,6 +59,7 @@ class TableStatus(TypedDict):
     has_rows: NotRequired[bool]
     has_letters: NotRequired[bool]
     echoes: NotRequired[int]
+    late_records: NotRequired[int]
 
 
 def published_rows(status: TableStatus) -> int | None:

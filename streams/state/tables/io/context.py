@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from connectors.supervisor import Fail
@@ -12,6 +12,7 @@ from streams.state.partitions.owning.manager import PartitionManager
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.tables.erasures import Erasures
 from streams.state.tables.io.agent import LoadingAgent
+from streams.state.tables.io.choosing import Choices
 from streams.state.tables.io.letter_watch import LetterWatch
 from streams.topics import TopicSettings
 
@@ -25,6 +26,9 @@ class TableContext:
         round_s: Time between the node's fetches.
         key_space_refusal: Says why this node's file keeps a key-space from tables; else empty.
         before_rows: Awaited with a topic before each round of its rows. They raise `DwcpError`.
+        is_copy: Tells whether a mirror has filled a topic.
+        copied_offsets: Returns where, for the topic with an id: `CopiedOffsets`.
+        first_loaded_ms: When this region first loaded each topic, even if it was dropped since.
         unstated: The topics for which nobody has said whether they have an envelope.
         with_events: Those of them whose change events this node has published whole.
         locks: By topic and state partition; held from stamping rows until their commit has ended.
@@ -39,6 +43,10 @@ class TableContext:
     fail: Fail
     before_rows: list[Callable[[str], Awaitable[None]]]
     erasures: Erasures
+    is_copy: Callable[[str], bool]
+    copied_offsets: Callable[[str], Awaitable[Mapping[int, Sequence[range]]]]
+    first_loaded_ms: Mapping[str, int]
+    choices: Choices
     agent: LoadingAgent = field(default_factory=LoadingAgent)
     letters: LetterWatch = field(default_factory=LetterWatch)
     unstated: set[str] = field(default_factory=set)

@@ -12,46 +12,27 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from typing import Final, NamedTuple
+from typing import Final
 
 from connectors.errors import LogDivergedError
 from connectors.log import EpochOffset
 from connectors.timing import shielded, wall_ms
-from schemas.changes import DRIFT_MS_MAX, StateChange
-from schemas.clocks import stamp_wall_ms
-from schemas.errors import ClockTooFarError, NotYetError
+from schemas.changes import StateChange
+from schemas.errors import NotYetError
 from schemas.ids import Version
 from streams.state.partitions.lifecycle import Phase, not_active
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.store import TABLE_INPUT_NOTE
-from streams.state.tables.erasures import Erased, InputRecord
 from streams.state.tables.io.context import TableContext
+from streams.state.tables.io.old_rows import OldRowGate
+from streams.state.tables.io.stamper import InputRow as InputRow  # noqa: PLC0414
+from streams.state.tables.io.stamper import Order, Stamper
 from streams.state.tables.positions import InputNote, Position
-from streams.state.tables.rows import Row, row_change, state_records
-from streams.state.tables.stamps import Current, Timing, lane_of, row_stamp, stamp_after_erasure
+from streams.state.tables.rows import state_records
 
 IDLE_NOTE_S: Final = 5.0  # between notes, while the input has no rows for this partition
 
 Commit = Callable[[InputNote, Iterable[StateChange]], Awaitable[None]]
-
-
-class InputRow(NamedTuple):
-    """A row, and the record that it was read from.
-
-    Attributes:
-        time_ms: The record's timestamp.
-        written_ms: When the row counts as written; None for the time of `Position.event_ms`.
-        is_undated: See `Timing`.
-        is_event: It is a database's change event, or the tombstone of one.
-    """
-
-    row: Row
-    partition: int
-    offset: int
-    time_ms: int
-    written_ms: int | None
-    is_undated: bool
-    is_event: bool
 
 
 class TablePartition:
@@ -69,6 +50,7 @@ class TablePartition:
         self._topic = topic
         self._note_name = TABLE_INPUT_NOTE + topic
         self._lock = context.locks[topic, owned.number]
+        self._old_rows = OldRowGate(context, topic, owned)
         self._stored = InputNote()
         self._stored_s = time.monotonic()
         self._committed_end = 0  # of our last rows in `dwcp.state`
@@ -98,6 +80,8 @@ class TablePartition:
         )
         is_intact = is_same and is_whole and not await self._has_diverged(note, unknown)
         self.note = note if is_intact else note.anew(topic_id, envelope)
+        if note.has_read:
+            await self._mark_beginning()
 
     async def _has_diverged(self, note: InputNote, unknown: Container[int]) -> bool:
         """Tell whether a leader election has removed records of the input that were read."""
@@ -109,6 +93,14 @@ class TablePartition:
         for error in errors:
             raise error
         return False
+
+    async def _mark_beginning(self) -> None:
+        if self._old_rows.is_marked:
+            return
+        async with self.writing():
+            change = self._old_rows.marker(has_read=self._stored.has_read)
+            await self.owned.log_writer.append_fenced([*state_records([change])])
+            await self.until_applied()
 
     async def start_anew(self) -> None:
         """Have the input read from its start, because it has lost records that were read."""
@@ -133,11 +125,17 @@ class TablePartition:
         ends: Mapping[int, int],
         fetched_ends: Mapping[int, EpochOffset],
         events_ms: Mapping[int, int],
-    ) -> None:
+        order: Order | None = None,
+    ) -> int:
         """Commit all rows that the input's partitions have for this one, up to `ends`.
 
         `events_ms` has the time of the last change event before each of those, where it is known.
+
+        Returns:
+            How many records were late.
         """
+        if fetched_ends:
+            await self._mark_beginning()
         note = self.note.with_fetched(fetched_ends)
         positions = dict(self.note.positions)
         for number, end in ends.items():
@@ -148,13 +146,30 @@ class TablePartition:
         if not rows:
             if positions != self.note.positions:
                 self.note = note._replace(positions=positions, advanced_ms=wall_ms())
-            return
+            return 0
         async with self.writing() as commit:
-            changes = self._changes(rows, positions, await self.now_ms(), is_in_order=True)
+            now_ms = await self.now_ms()
+            stamped = self._stamper(now_ms, order)
+            stamped.add_fetched(rows, positions)
+            for entity_id in await self._old_rows.skipped(stamped.old, note.topic_id, now_ms):
+                del stamped.changes[entity_id]
             has_rows = self.note.has_rows or any(one.row.document for one in rows)
             note = note._replace(positions=positions, advanced_ms=wall_ms(), has_rows=has_rows)
-            await commit(note, changes)
+            await commit(note, stamped.changes.values())
             self.note = note
+        return stamped.late_count
+
+    def has_follower(self, rows: Iterable[InputRow], order: Order) -> bool:
+        """Tell whether one of some rows follows a row with a later time."""
+        return any(map(self._stamper(wall_ms(), order).is_follower, rows))
+
+    async def forgotten(self, rows: Sequence[InputRow]) -> set[str]:
+        """Return the entities that a replay of some rows might bring back after their delete."""
+        now_ms = await self.now_ms()
+        stamped = self._stamper(now_ms)
+        for one in rows:
+            stamped.add_replayed(one, is_last=False)
+        return {*await self._old_rows.doubtful(stamped.old, now_ms)}
 
     def note_letters(self) -> None:
         """Note that a record could not be read, before the `load` that passes it."""
@@ -189,7 +204,9 @@ class TablePartition:
     ) -> list[StateChange]:
         entity_id = one.row.entity_id
         version, is_last = self.version_of(entity_id), entity_id in follows
-        changes = self._changes([one], {}, now_ms, is_in_order=False, is_last=is_last)
+        stamped = self._stamper(now_ms)
+        stamped.add_replayed(one, is_last=is_last)
+        changes = [*stamped.changes.values()]
         if version is None:
             return changes
         if version.region != self._region:
@@ -244,72 +261,5 @@ class TablePartition:
     def _stored_note(self) -> InputNote:
         return InputNote.decode(self.owned.notes.get(self._note_name))
 
-    def _tombstone_ms(self, tombstone: InputRow, read: Container[int]) -> int:
-        """Return the time of a tombstone whose fetch has no change event before it.
-
-        A replay has `read` no partition, and their last events may be much later than its record.
-        """
-        number = tombstone.partition
-        position = self.note.positions.get(number) if number in read else None
-        return (position and position.event_ms) or tombstone.time_ms
-
-    def _has_live_row(self, entity_id: str, changes: Mapping[str, StateChange]) -> bool:
-        """Tell whether a key has a row of ours that no erasure is about to delete."""
-        if entity_id in changes:
-            return changes[entity_id]["document"] is not None
-        entity = self.owned.state.read(entity_id)
-        is_ours = entity and entity.version and entity.version.region == self._region
-        if not (entity and is_ours and entity.is_visible):
-            return False
-        return not self._context.erasures.is_pending(entity_id, self.owned.number)
-
-    def _changes(
-        self,
-        rows: Sequence[InputRow],
-        positions: dict[int, Position],
-        now_ms: int,
-        *,
-        is_in_order: bool,
-        is_last: bool = False,
-    ) -> list[StateChange]:
-        """Return each key's last change, and note the rows' times in `positions`."""
-        region, read, reading = self._region, self.owned.state.read, self.note.reading
-        latest_ms = {number: position.latest_ms for number, position in positions.items()}
-        changes: dict[str, StateChange] = {}
-        highest = 0
-        judge, topic_id = self._context.erasures.judge_of(self._topic), self.note.topic_id
-        for one in rows:
-            row, partition, offset, sent_ms, written_ms, is_undated, is_event = one
-            time_ms = self._tombstone_ms(one, positions) if written_ms is None else written_ms
-            stamp_of = row_stamp
-            if judge is not None:
-                # A snapshot may update a row that was written again after its erasure.
-                is_update = is_undated and self._has_live_row(row.entity_id, changes)
-                is_dated = is_event and row.document is not None and not is_update
-                event_ms = time_ms if is_dated else None
-                record = InputRecord(
-                    topic_id, partition, offset, sent_ms, not is_in_order, event_ms
-                )
-                if (erased := judge(row.entity_id, record)) is Erased.SINCE:
-                    continue
-                stamp_of = stamp_after_erasure if erased is Erased.BEFORE else row_stamp
-            current = None
-            if earlier := changes.get(row.entity_id):
-                current = Current(earlier["hybrid_timestamp"] or 0, is_own=True)
-            elif (entity := read(row.entity_id)) and (version := entity.version):
-                current = Current(version.stamp, version.region == region, version.region > region)
-            previous_ms = latest_ms.get(partition, 0)
-            lane, follows = lane_of(reading, partition), is_in_order or is_last
-            event_sent_ms = sent_ms if is_event else None
-            timing = Timing(time_ms, lane, previous_ms, follows, event_sent_ms, is_undated)
-            if time_ms > previous_ms:
-                latest_ms[partition] = min(time_ms, now_ms)
-            if (stamp := stamp_of(timing, current, now_ms)) is not None:
-                changes[row.entity_id] = row_change(row, stamp, region, f"{partition}/{offset}")
-                highest = max(highest, stamp)
-        if (ahead_ms := stamp_wall_ms(highest) - now_ms) > DRIFT_MS_MAX:
-            cause = f"Kafka's clock has gone back, so rows wait for {ahead_ms / 1_000:,.0f} s"
-            raise ClockTooFarError(cause).logged_as(cause)
-        for number, position in positions.items():
-            positions[number] = position._replace(latest_ms=latest_ms[number])
-        return [*changes.values()]
+    def _stamper(self, now_ms: int, order: Order | None = None) -> Stamper:
+        return Stamper(self._context, self._topic, self.owned.state, self.note, now_ms, order)
