@@ -20,6 +20,7 @@ from schemas.errors import LogError
 
 ENCRYPTED_KEY: Final = b"dwcp:encrypted"
 RECENT_S: Final = 2.0  # a node that adds a key-space is ready only 3 s later
+HIDDEN_S: Final = 30.0  # between looks for the topic, each of which lists all topics
 
 
 class EncryptedKeySpaces:
@@ -74,17 +75,20 @@ class VisibleKeySpaces:
     async def recent(self) -> frozenset[str]:
         """Return the names, or none if they are hidden. Only a first call raises `LogError`."""
         if self._read_s is None:
-            with contextlib.suppress(KafkaAccessError):
-                if REGION_TOPIC in await self._log.list_topics():
-                    await self._recorded.read()
-                    self._is_visible = True
+            await self._read()
             self._read_s = now_s()
-        elif self._is_visible and now_s() - self._read_s > RECENT_S:
+        elif now_s() - self._read_s > (RECENT_S if self._is_visible else HIDDEN_S):
             self._read_s = now_s()
             with contextlib.suppress(LogError, TimeoutError):  # `dwcp.state` may still take writes
                 async with asyncio.timeout(RECENT_S / 2):
-                    await self._recorded.read()
+                    await self._read()
         return self._recorded.names
+
+    async def _read(self) -> None:
+        with contextlib.suppress(KafkaAccessError):
+            if self._is_visible or REGION_TOPIC in await self._log.list_topics():
+                await self._recorded.read()
+                self._is_visible = True
 
 
 def _last_names(records: Iterable[LogRecord], earlier: frozenset[str]) -> frozenset[str]:

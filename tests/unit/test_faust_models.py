@@ -352,7 +352,7 @@ async def test_clear_text_for_an_encrypted_key_space_is_refused(app):
         await app.write(change)
 
 
-async def test_an_app_that_may_not_read_what_is_encrypted_still_writes(app):
+async def test_an_app_writes_until_it_may_read_what_is_encrypted(app):
     log = app._kafka_log
     await claim_region(log, "west")
     await EncryptedKeySpaces(log).record(["patients"])
@@ -361,3 +361,8 @@ async def test_an_app_that_may_not_read_what_is_encrypted_still_writes(app):
     await app.write(Change("patients/1", document={"name": "Ann"}))
 
     assert sum((await log.end_offsets(topics.STATE)).values()) == 1
+
+    del log.list_topics  # the ACL is granted
+    later = patch("connectors.encrypted_key_spaces.now_s", return_value=now_s() + 31)
+    with later, pytest.raises(InvalidChangeError, match="would write clear text"):
+        await app.write(Change("patients/1", document={"name": "Ann"}))
