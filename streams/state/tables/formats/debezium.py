@@ -32,6 +32,7 @@ class EventSource(NamedTuple):
 
     time_ms: int | None
     is_snapshot: bool
+    is_delete: bool
 
 
 def is_event(value: Any) -> bool:
@@ -51,7 +52,8 @@ def source_of(event: Any) -> EventSource | None:
     time_ms, operation = fields.get("ts_ms"), event["op"]
     # The transformation ReadToInsertEvent turns a snapshot's r into c.
     is_snapshot = operation == "r" or (operation == "c" and fields.get("snapshot") in _IN_SNAPSHOT)
-    return EventSource(time_ms if type(time_ms) is int and time_ms > 0 else None, is_snapshot)
+    known_ms = time_ms if type(time_ms) is int and time_ms > 0 else None
+    return EventSource(known_ms, is_snapshot, is_delete=operation == "d")
 
 
 def row_in(event: Any) -> dict[str, Any] | None:

@@ -13,7 +13,7 @@ from streams.state.tables.formats import connect, debezium, exact_json, plain, p
 from streams.state.tables.formats.errors import MisfitError, UnfitRowError, unreadable
 from streams.state.tables.formats.exact_json import JSON_ERRORS
 from streams.state.tables.formats.foreign import foreign_error
-from streams.state.tables.formats.placeholders import check_whole
+from streams.state.tables.formats.placeholders import check_whole, check_whole_message
 from streams.state.tables.formats.readings import (
     FramedJson,
     Reading,
@@ -22,6 +22,7 @@ from streams.state.tables.formats.readings import (
     unframed,
 )
 from streams.state.tables.formats.shapes import JSON, Encoding, Shape, Trait, shape_of
+from streams.state.tables.formats.unwrapped import is_null_delete
 
 Row = tuple[str, Shape]
 Content = tuple[Row | None, debezium.EventSource | None]
@@ -72,11 +73,14 @@ def read_content(
         return None, None
     if shape := plain.SHAPES.get(format_):
         return (plain.read_value(data, shape), shape), None
+    if is_null_delete(data, headers):
+        return None, None
     found: Unframed | None = None
     try:
         found = unframed(data, headers, schemas_of, "value")
         if envelope is Envelope.NONE:
             if isinstance(found, protobuf.Message):
+                check_whole_message(found.data, headers)
                 return (plain.bytes_document(found.data), found.shape), None
             event, row = None, _read_row(found)
         else:
@@ -91,7 +95,7 @@ def read_content(
             "the value is neither JSON nor Avro with a registry: write one of these", error
         ) from None
     if row:
-        check_whole(row[0])  # also after ExtractNewRecordState
+        check_whole(row[0], event and event.value, headers)  # also after ExtractNewRecordState
     return row, None if event is None else debezium.source_of(event.value)
 
 
