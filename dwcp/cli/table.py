@@ -96,7 +96,8 @@ Exit code 3: it is refused, and nothing has changed."""
 @click.option(
     "--old-rows",
     type=click.Choice([one.value for one in OldRows]),
-    help="What to do with a backlog's rows that the table may have deleted and forgotten.",
+    help="What to do with a backlog's rows that the table may have deleted and forgotten. "
+    "It holds once, for what TOPIC has now.",
 )
 @click.option("--read-only", is_flag=True, help="Publish the other regions' rows; load none here.")
 @click.option("--no-wait", is_flag=True, help="Return before the backlog is loaded.")
@@ -119,7 +120,8 @@ def add(  # noqa: PLR0913 - one for each option
     Run it in each region. A record puts its key's row, a tombstone deletes it, and the later write
     wins. DWCP only reads TOPIC. After Ctrl-C, the table goes on loading.
 
-    A table that is added again keeps the options that are omitted, except --read-only.
+    A table that is added again keeps the options that are omitted, except --read-only and
+    --old-rows.
 
     It is refused if the key-space TOPIC is encrypted or has other entities, or if another
     application writes dwcp.table.TOPIC.
@@ -310,6 +312,12 @@ def _show_loaded(row: TableRow, shown_warnings: Collection[str]) -> None:
 def _show_skipped(row: Mapping[str, Any], subject: str = "") -> None:
     if row["open_letters"] and row["letter_cause"]:
         console.print(f"{subject}in a dead letter, {row['letter_cause']}", style="red")
+    if count := row.get("late_records"):  # 0.8.0 does not count them
+        console.print(
+            f"{subject}{counted(count, 'late record')} lost against a row that was over five "
+            "minutes newer: if that is wrong, check the producers' timestamps",
+            style="yellow",
+        )
     if count := row["echoes"]:
         records = counted(count, "record")
         console.print(

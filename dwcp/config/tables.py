@@ -11,6 +11,7 @@ from schemas.errors import ConfigError, TableError
 from streams.state.tables.declarations import (
     HEADER_CHARACTERS_MAX,
     HEADERS_MAX,
+    OLD_ROWS_ROLE,
     PARTITIONS_MAX,
     UNSTATED_ROLE,
     DataFormat,
@@ -43,7 +44,8 @@ class TableConfig(Section):
     )
     old_rows: OldRows = Field(
         OldRows.ASK,
-        description="what to do with old rows that the table may have deleted and forgotten",
+        description="what to do with old rows that the table may have deleted and forgotten; it "
+        "holds once, for what the input has when a node first reads this",
     )
 
     @model_validator(mode="before")
@@ -59,8 +61,12 @@ class TableConfig(Section):
     @property
     def roles(self) -> set[str]:
         """How a node tells its group of it."""
-        is_stated = "envelope" in self.model_fields_set
-        return {self.table.role} if is_stated else {self.table.role, UNSTATED_ROLE + self.topic}
+        roles = {self.table.role}
+        if "envelope" not in self.model_fields_set:
+            roles.add(UNSTATED_ROLE + self.topic)
+        if self.old_rows is not OldRows.ASK:
+            roles.add(f"{OLD_ROWS_ROLE}{self.topic}:{self.old_rows}")
+        return roles
 
 
 def table_problems(tables: Sequence[TableConfig]) -> Iterator[ConfigError]:

@@ -96,6 +96,8 @@ class _Handlers:
             "previous": None if previous is None else _options(previous),
             "warnings": warnings,
         }
+        if "old_rows" in options:
+            answer["old_rows"] = call.body.old_rows
         if call.is_dry_run:
             answer["is_dry_run"] = True
         return answer

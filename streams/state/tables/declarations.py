@@ -15,6 +15,7 @@ from streams.settings_keys import SettingPrefix
 PREFIX: Final = SettingPrefix.TABLE
 _ROLE: Final = "table:"  # by which a node tells its group of a table in its file
 UNSTATED_ROLE: Final = "table-unstated:"  # then the topic, if the file gives it no envelope
+OLD_ROWS_ROLE: Final = "table-old-rows:"  # then the topic, a colon, and the file's choice
 UNSTATED_KEY: Final = "is_envelope_unstated"  # the same, in a stored declaration
 EVENTS_TEXT: Final = (
     "its records are change events of Debezium: give the envelope debezium to load their rows, or "
@@ -71,7 +72,6 @@ class Table(NamedTuple):
     value_format: DataFormat = DataFormat.AUTO
     headers: tuple[str, ...] = ()
     partitions: int = 0
-    old_rows: OldRows = OldRows.ASK
 
     @classmethod
     def from_setting(cls, topic: str, value: Mapping[str, Any]) -> Self:
@@ -85,7 +85,6 @@ class Table(NamedTuple):
             DataFormat(options["value_format"]),
             tuple(sorted({*map(str, options["headers"])})),
             int(options["partitions"]),
-            OldRows(options["old_rows"]),
         )
 
     def to_setting(self) -> dict[str, Any]:
@@ -143,6 +142,13 @@ def unstated_in_files(members: Iterable[Member]) -> set[str]:
     """Return the tables to which the files of a region's running nodes give no envelope."""
     roles = (role for member in members for role in member.roles)
     return {role.removeprefix(UNSTATED_ROLE) for role in roles if role.startswith(UNSTATED_ROLE)}
+
+
+def old_rows_in_files(members: Iterable[Member]) -> dict[str, OldRows]:
+    """Return what the files of a region's running nodes choose; `skip` if they differ."""
+    roles = sorted(role for one in members for role in one.roles if role.startswith(OLD_ROWS_ROLE))
+    pairs = (role.removeprefix(OLD_ROWS_ROLE).partition(":") for role in roles)
+    return {topic: OldRows(choice) for topic, _, choice in pairs if choice in {*OldRows}}
 
 
 def check_topic(topic: str) -> None:

@@ -46,7 +46,8 @@ class NewTable(NamedTable):
     partitions: int = Field(0, ge=0, le=PARTITIONS_MAX)
     """Of the output; 0 for as many as the input has"""
     old_rows: Annotated[OldRows, Field(strict=False)] = OldRows.ASK
-    """What to do with a backlog's rows that the table may have deleted and forgotten"""
+    """What to do with a backlog's rows that the table may have deleted and forgotten. It
+    holds once, for what the input has now"""
 
 
 class TablesQuery(Query):
@@ -71,7 +72,6 @@ class TableOptions(TypedDict):
     value_format: NotRequired[str]
     headers: NotRequired[list[str]]
     partitions: NotRequired[int]
-    old_rows: NotRequired[str]
 
 
 class TableAdded(TableOptions):
@@ -82,6 +82,8 @@ class TableAdded(TableOptions):
     output: str
     has_input: bool | None
     """Whether this region has the topic; null if the table is read-only"""
+    old_rows: NotRequired[str]
+    """The choice that this request has made"""
     previous: TableOptions | None
     """Null if the table is new"""
     warnings: list[str]

@@ -28,6 +28,9 @@ def table_metrics(tables: Sequence[TableStatus]) -> Iterator[Metric]:
     text = "Records that were skipped as copies of the output's"
     echoes = ((one["topic"], one.get("echoes", 0)) for one in tables)
     yield counter("dwcp_table_echoes", text, _LABELS, echoes)
+    text = "Records that followed a row, but were over five minutes older and lost"
+    late = ((one["topic"], one.get("late_records", 0)) for one in tables)
+    yield counter("dwcp_table_late_records", text, _LABELS, late)
     yield from _inputs([one for one in tables if one["stage"] == Stage.LOADING])
     yield from _outputs(tables)
 

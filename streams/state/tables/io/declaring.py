@@ -15,6 +15,7 @@ from streams.state.tables.declarations import (
     NO_ENVELOPE_WARNING,
     PREFIX,
     UNSTATED_KEY,
+    OldRows,
     Table,
 )
 from streams.state.tables.io.format_checks import FormatChecks
@@ -71,6 +72,8 @@ class Declaring:
                 raise _refused(table, EVENTS_TEXT)
             if not is_dry_run:
                 await self._declare(table, has_envelope=has_envelope)
+                if "old_rows" in options:
+                    await self._context.choices.choose(topic, OldRows(options["old_rows"]))
             elif refusal := await self._ask_owners(table.topic):
                 raise _refused(table, refusal)
         has_input = None if table.read_only else input_ is not None

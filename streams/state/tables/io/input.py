@@ -32,6 +32,7 @@ from streams.state.tables.erasures import Erased, InputRecord
 from streams.state.tables.io.catalog import ShapeCatalog
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.format_checks import FormatChecks
+from streams.state.tables.io.lookout import Lookout
 from streams.state.tables.io.partition import TablePartition
 from streams.state.tables.io.reader import FetchedRows, NoRegistryError, RowReader
 from streams.topics import SHIPPED_BYTES_MAX
@@ -77,6 +78,7 @@ class Skipped:
     letter_count: int = 0
     letter_cause: str = ""  # of the last one
     echo_count: int = 0
+    late_count: int = 0
 
 
 class TableInput:
@@ -108,6 +110,7 @@ class TableInput:
         self._topic = table.topic
         self._catalog = catalog
         self._formats = FormatChecks(context, table, catalog)
+        self._lookout = Lookout(context, table.topic, self.partitions)
         self._input: _Input | None = None
         self._awaited: _Input | None = None  # the earliest look whose ends are not reached
         self._reached_s: float | None = None  # when the look before that one was taken
@@ -190,10 +193,11 @@ class TableInput:
         reading = self._table.way_of_reading
         for partition in self.partitions.values():
             await partition.resume(seen.topic_id, reading, seen.ends, seen.failures)
+        await self._context.choices.follow_files(self._topic)
         await self._report_lost_tombstones(seen)
         await self._pass_deleted(seen)
         self._note_input(seen)
-        await first_of(self._read(seen), self._watch(seen))
+        await first_of(self._read(seen), self._watch(seen), self._lookout.run(seen.ends))
 
     async def _look(self) -> _Input | None:
         asked_s = now_s()
@@ -204,9 +208,9 @@ class TableInput:
         if description is None:
             self._input = self._awaited = None
             return None
-        tps = [(self._topic, number) for number in range(description.info.partition_count)]
+        topic_id, numbers = description.info.topic_id, range(description.info.partition_count)
         starts, ends, stable_ends, failures = {}, {}, {}, {}
-        for (_, number), bounds in (await self._log.partition_offsets(tps)).items():
+        for number, bounds in (await self._lookout.look(topic_id, numbers)).items():
             if isinstance(bounds, LogError):
                 failures[number] = bounds
             else:
@@ -215,7 +219,6 @@ class TableInput:
         policy = settings.get("cleanup.policy", "")
         kept_ms = int(settings.get("delete.retention.ms", _KAFKA_TOMBSTONE_MS))
         cleanup = policy == "compact", kept_ms if "compact" in policy else None
-        topic_id = description.info.topic_id
         return _Input(topic_id, starts, ends, stable_ends, failures, *cleanup, asked_s)
 
     async def _watch(self, first: _Input) -> None:
@@ -299,12 +302,15 @@ class TableInput:
         await self._drop_erased_letters(reader, fetched)
         for start in range(0, len(fetched.letters), LETTERS_AT_ONCE):
             await self._write_letters(fetched.letters[start : start + LETTERS_AT_ONCE])
+        order, loads = await self._lookout.order_of(fetched.rows), []
         async with asyncio.TaskGroup() as commits:
             for number, partition in self.partitions.items():
                 if fetched.letters:
                     partition.note_letters()
                 rows = fetched.rows[number]
-                commits.create_task(partition.load(rows, fetched.ends, ends, fetched.events_ms))
+                load = partition.load(rows, fetched.ends, ends, fetched.events_ms, order)
+                loads.append(commits.create_task(load))
+        self._skipped.late_count += sum(load.result() for load in loads)
         self._skipped.echo_count += fetched.echo_count
         if fetched.failure is not None:
             raise fetched.failure

@@ -39,6 +39,10 @@ RETRY_S: Final = 1.0
 _CUT: Final = (
     "the record was too large for its dead letter, and the topic no longer has it: produce it again"
 )
+_FORGOTTEN: Final = (
+    "its row is from a snapshot or over two weeks old, and the table may have deleted and "
+    "forgotten it: produce the row again, or a tombstone"
+)
 
 
 class Replay:
@@ -207,6 +211,12 @@ class Replay:
         versions: Mapping[str, Version | None],
     ) -> None:
         candidates = _latest(row for row in rows if is_last.get(_spot(row), True))
+        forgotten_ids = await self._source.partitions[number].forgotten(candidates)
+        forgotten = {_spot(one) for one in candidates if one.row.entity_id in forgotten_ids}
+        for spot in sorted(forgotten):
+            self._refuse(spot, _FORGOTTEN)
+        rows = [one for one in rows if _spot(one) not in forgotten]
+        candidates = [one for one in candidates if _spot(one) not in forgotten]
         last_ids = [one.row.entity_id for one in candidates if _spot(one) in is_last]
         follows = {entity_id: versions[entity_id] for entity_id in last_ids}
         written_ids = await self._source.partitions[number].replay(candidates, follows)

@@ -66,6 +66,7 @@ class Tables:
         self.has_joined = True
         self.in_files = tables_in_files(members)
         self._unstated_in_files = unstated_in_files(members)
+        self.context.choices.in_files = declarations.old_rows_in_files(members)
         self._changed.set()
 
     def follow_partitions(self) -> None:
@@ -243,6 +244,7 @@ def _add_skipped(status: TableStatus, running: RunningTable, letters: LetterWatc
     status["dead_letters"] = running.skipped.letter_count
     status["letter_cause"] = running.skipped.letter_cause
     status["echoes"] = running.skipped.echo_count
+    status["late_records"] = running.skipped.late_count
     status["open_letters"] = letters.count(running.table.topic)
     status["warnings"] = running.warnings()
     status["troubles"] += status["warnings"]

@@ -39,6 +39,7 @@ function stateOf(table) {
       </details>`
     }
     ${table.echoes > 0 && html`<p class="note">${plural(table.echoes, "record")} skipped as copied from the output.</p>`}
+    ${table.late_records > 0 && html`<p class="note">${plural(table.late_records, "late record")} lost against a row that was over five minutes newer.</p>`}
     ${table.left_out > 0 && html`<${LeftOut} table=${table} />`}`;
 }
 
