@@ -123,6 +123,7 @@ class SettingPrefix(enum.StrEnum):
         _NOTE,
         "How many partitions a table's input has in another region",
     )
+    TABLE_DROP = ("table-drop/TOPIC", _NOTE, "The last drop of a table, and how far it is")
     TABLE_VERDICT = ("table-verdict/TOPIC/PARTITION", _NOTE, "Whether a table's key-space is free")
     TABLE_OLD_ROWS = ("table-old-rows/TOPIC", _NOTE, "The last choice for a backlog's old rows")
     TABLE_REPLAY = (

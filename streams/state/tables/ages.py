@@ -16,6 +16,7 @@ from schemas.clocks import stamp_wall_ms
 from schemas.partitioning import key_space_of, partition_of
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import PartitionState
+from streams.state.tables.drops import Drop
 from streams.state.tables.rows import Row
 from streams.state.tables.stamps import has_lane, is_old
 from streams.topics import TABLES
@@ -42,12 +43,12 @@ def marked_beginnings(state: PartitionState, topic: str) -> dict[str, int]:
     return beginnings
 
 
-def row_times(entities: Iterable[Entity], topic: str) -> Iterator[tuple[str, int]]:
-    """Yield the region of each row or tombstone, and the earliest time of its loading."""
+def row_times(entities: Iterable[Entity], topic: str, drop: Drop) -> Iterator[tuple[str, int]]:
+    """Yield the region of each row or tombstone since a drop, and its earliest time of loading."""
     prefix = f"{topic}/"
     for entity in entities:
         version = entity.version if entity.entity_id.startswith(prefix) else None
-        if version is not None and has_lane(version.stamp):
+        if version is not None and has_lane(version.stamp) and not drop.covers(version.stamp):
             yield version.region, stamp_wall_ms(version.stamp) + AGE_MS_MAX * is_old(version.stamp)
 
 

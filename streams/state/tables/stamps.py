@@ -69,6 +69,11 @@ def lane_of(reading: int, partition: int) -> int:
     return LANE_COUNT_MIN + ((reading << _PARTITION_BITS) + partition) % LANE_COUNT_MIN
 
 
+def partition_in(stamp: int) -> int:
+    """Return the input's partition in a row's stamp or in a lane, as far as those tell it."""
+    return stamp % (1 << _PARTITION_BITS)
+
+
 def is_old(stamp: int) -> bool:
     """Tell whether a stamp stands for a record that was too old for its own time."""
     return OLD_ROW_BIT <= count_of(stamp) < RESCUE_COUNT_MIN

@@ -10,6 +10,7 @@ from streams.federation.io.levels import Levels
 from streams.settings_topic import SettingsView
 from streams.state.partitions.owning.manager import PartitionManager
 from streams.state.partitions.owning.partition import OwnedPartition
+from streams.state.tables.drops import Drop
 from streams.state.tables.erasures import Erasures
 from streams.state.tables.io.agent import LoadingAgent
 from streams.state.tables.io.choosing import Choices
@@ -31,6 +32,7 @@ class TableContext:
         first_loaded_ms: When this region first loaded each topic, even if it was dropped since.
         unstated: The topics for which nobody has said whether they have an envelope.
         with_events: Those of them whose change events this node has published whole.
+        drops: The last one of each topic that has had one.
         locks: By topic and state partition; held from stamping rows until their commit has ended.
     """
 
@@ -51,6 +53,7 @@ class TableContext:
     letters: LetterWatch = field(default_factory=LetterWatch)
     unstated: set[str] = field(default_factory=set)
     with_events: set[str] = field(default_factory=set)
+    drops: dict[str, Drop] = field(default_factory=dict)
     locks: defaultdict[tuple[str, int], asyncio.Lock] = field(
         default_factory=lambda: defaultdict(asyncio.Lock)
     )

@@ -14,6 +14,7 @@ from schemas.partitioning import key_space_of
 from schemas.registry import Record
 from schemas.state_records import changes_of
 from streams.state.partitions.owning.partition import OwnedPartition
+from streams.state.tables.drops import Drop
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.partition import TablePartition
 from streams.state.tables.rows import OLD_ROW, Row, row_change, row_type_of, state_records
@@ -78,6 +79,9 @@ class OldRowGuard:
                 continue
             if self._context.erasures.is_pending(entity_id, owned.number):
                 continue  # behind the cut, it would count as written after the erasure
+            drop = self._context.drops.get(key_space_of(entity_id)) or Drop.shown_by(entity)
+            if drop and drop.covers(version.stamp):
+                continue
             stamp = rescue_stamp(version.stamp, arriving, now_ms, wins_tie=region > origin)
             if stamp is not None:
                 row = Row(entity_id, entity.entity_type, entity.unpacked().document)

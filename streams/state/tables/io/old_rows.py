@@ -10,6 +10,7 @@ from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.tables.ages import REMEMBERED_MS, marked_beginnings, marker, row_times
 from streams.state.tables.choices import choices_text
 from streams.state.tables.declarations import OldRows
+from streams.state.tables.drops import Drop
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.rows import row_change
 
@@ -99,8 +100,9 @@ class OldRowGate:
 
     async def _scan(self) -> dict[str, int]:
         earliest_ms: dict[str, int] = {}
+        drop = self._context.drops.get(self._topic, Drop())
         for bucket in range(len(self._state.buckets)):
             await self._context.manager.context.bulk.slices.wait()
-            for region, time_ms in row_times(self._state.buckets[bucket], self._topic):
+            for region, time_ms in row_times(self._state.buckets[bucket], self._topic, drop):
                 earliest_ms[region] = min(time_ms, earliest_ms.get(region, time_ms))
         return earliest_ms

@@ -9,6 +9,7 @@ from schemas.errors import ClockTooFarError
 from schemas.ids import Version
 from streams.state.crdt.partition import PartitionState
 from streams.state.tables.ages import REMEMBERED_MS
+from streams.state.tables.drops import Drop, Successor
 from streams.state.tables.erasures import Erased, InputRecord
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.old_rows import OldRow
@@ -81,6 +82,9 @@ class Stamper:
         self._region = context.region
         self._erasures = context.erasures
         self._judge = context.erasures.judge_of(topic)
+        self._drop = context.drops.get(topic)
+        self._choice = context.choices.of(topic)
+        self._is_copy = context.is_copy(topic)
         self._state = state
         self._note = note
         self._now_ms = now_ms
@@ -122,6 +126,9 @@ class Stamper:
             stamp_of = stamp_after_erasure if erased is Erased.BEFORE else row_stamp
         entity = self._state.read(row.entity_id)
         version = None if entity is None else entity.version
+        drop = self._drop or Drop.shown_by(entity)
+        if drop and version and drop.covers(version.stamp):
+            version = None
         current = self._current(row.entity_id, version)
         previous_ms = self._latest_ms.get(partition, 0)
         lane = lane_of(self._note.reading, partition)
@@ -129,7 +136,10 @@ class Stamper:
         timing = Timing(time_ms, lane, previous_ms, is_in_order, sent_ms, one.is_undated)
         if time_ms > previous_ms:
             self._latest_ms[partition] = max(previous_ms, min(time_ms, self._now_ms))
-        stamp = stamp_of(timing, current, self._now_ms)
+        if drop is None:
+            stamp = stamp_of(timing, current, self._now_ms)
+        else:
+            stamp = self._successor(drop, one).stamp(stamp_of, timing, current, self._now_ms)
         if version and current and (stamp or current.stamp) <= version.stamp:
             stamp = self._above(version, one, timing) or stamp
         if stamp is None:
@@ -139,6 +149,11 @@ class Stamper:
         self.old.pop(row.entity_id, None)
         if time_ms < self._now_ms - REMEMBERED_MS and self._may_resurrect(row, stamp):
             self.old[row.entity_id] = OldRow(partition, offset, one.is_undated)
+
+    def _successor(self, drop: Drop, one: InputRow) -> Successor:
+        place = self._note.topic_id, one.partition, one.offset
+        old_rows = self._choice.of(*place, self._now_ms, is_arriving=self._is_copy)
+        return Successor(drop, self._region, old_rows)
 
     def _current(self, entity_id: str, version: Version | None) -> Current | None:
         if earlier := self.changes.get(entity_id):
