@@ -28,6 +28,7 @@ UNNOTICED_S = 45  # for which health may be clean while a row is missing
 _KEY = {"type": "record", "name": "Key", "fields": [{"name": "id", "type": "string"}]}
 _AGES_MS = (0, 0, 0, 2_000, HOUR_MS, -60_000, -DAY_MS, 7 * DAY_MS, 30 * DAY_MS, 90 * DAY_MS)
 _OLD_AGES_MS = (8 * DAY_MS, 30 * DAY_MS, 90 * DAY_MS, 400 * DAY_MS)
+_FOLLOWING_AGES_MS = (30_000, 120_000, 240_000, 600_000)
 _DURATIONS_S = ((0.05, 1), (1, 5), (11, 14))
 
 
@@ -118,6 +119,8 @@ class Schedule:
             await site.region.start()
         await self._storm(self.members)
         await self._check()
+        self._follow_rows()
+        await self._check()
         if not is_brief:
             await self._go_on()
         await self._eventually(self._check_health)
@@ -140,7 +143,7 @@ class Schedule:
     def _note(self, text):
         self.story.append(f"{time.monotonic():9.2f} {text}")
 
-    def _produce(self, site, key, ages_ms=_AGES_MS, *, may_fail=True):
+    def _produce(self, site, key, ages_ms=_AGES_MS, *, may_fail=True, follows=()):
         dice, number = self.dice, next(self._numbers)
         number = None if may_fail and dice.random() < 0.15 else number
         partition = dice.choice((0, 0, dice.randrange(len(site.cluster.offsets(TOPIC)))))
@@ -150,8 +153,16 @@ class Schedule:
         if may_fail and dice.random() < 0.05:
             site.cluster.abort((TOPIC, partition), offset)
         else:
-            self.model.write(key, Write(site.region.name, partition, number, time_ms, wall_ms()))
+            write = Write(site.region.name, partition, number, time_ms, wall_ms(), follows=follows)
+            self.model.write(key, write)
         site.cluster.appended.set()
+
+    def _follow_rows(self):
+        """Write each key in one region, with a timestamp that may be older than the row there."""
+        for key, row in sorted(self.producers[self.members[0]].table().items()):
+            site, shown = self.dice.choice(self.members), self.model.write_of(key, row)
+            if shown.region != site.region.name and key not in self._canaries:
+                self._produce(site, key, _FOLLOWING_AGES_MS, follows=[shown])
 
     def _send_canary(self, site):
         key = f"canary{len(self._canaries)}"

@@ -13,6 +13,7 @@ from streams.state.tables.stamps import (
     APPEND_MS_MAX,
     Current,
     Timing,
+    following_stamp,
     lane_of,
     rescue_stamp,
     row_stamp,
@@ -22,6 +23,7 @@ from tests.harness.oracles.shared_table import HOUR_MS, SharedTable, Write
 DAY_MS = 24 * HOUR_MS
 AGES_MS = {
     "recent": (0, 0, 1, 5, 1_000, HOUR_MS, -1, -DAY_MS),
+    "minutes": (0, 1, 30_000, 299_000, 300_000, 301_000, 600_000),
     "old": (8 * DAY_MS, 30 * DAY_MS, 30 * DAY_MS + 1, 90 * DAY_MS, 400 * DAY_MS),
     "at the limit": (7 * DAY_MS - HOUR_MS, 7 * DAY_MS - 1_200_000, 7 * DAY_MS, 8 * DAY_MS),
 }
@@ -38,13 +40,19 @@ class Region:
         self.latest_ms = [0, 0]
         self.log, self.shown, self.heard = [], [], {}
         self.version = None
+        self.foreign = []  # the rows that it has heard of
 
     def load(self, partition, now_ms):
         write, version = self.unread[partition].popleft(), self.version
         timing = Timing(write.time_ms, lane_of(0, partition), self.latest_ms[partition])
         self.latest_ms[partition] = max(timing.latest_ms, min(write.time_ms, now_ms))
         current = version and Current(version[0], version[1] == self.name, version[1] > self.name)
-        if (stamp := row_stamp(timing, current, now_ms)) is not None:
+        stamp = row_stamp(timing, current, now_ms)
+        follows = version and version[3] in {earlier.row for earlier in write.follows}
+        if follows and not current.is_own and (stamp or 0) <= current.stamp:
+            stamp = following_stamp(timing, current.stamp, now_ms) or stamp
+            self.latest_ms[partition] = max(self.latest_ms[partition], stamp_wall_ms(stamp or 0))
+        if stamp is not None:
             self._append(stamp, write.row, now_ms, partition)
 
     def hear(self, other, now_ms):
@@ -55,6 +63,7 @@ class Region:
             wins_tie = self.name > other.name
             if stamp := rescue_stamp(own[0], arriving[0], now_ms, wins_tie=wins_tie):
                 self._append(stamp, own[3], now_ms, None)
+        self.foreign.append(arriving[3])
         self._apply(arriving)
 
     def _append(self, stamp, row, now_ms, partition):
@@ -95,6 +104,8 @@ def play(seed, ages_ms):
             region, partition = dice.choice(regions), dice.randrange(2)
             time_ms = now_ms - dice.choice(ages_ms)
             write = Write(region.name, partition, rows.popleft(), time_ms, now_ms)
+            write.follows = write.may_follow = [model.write_of("a", row) for row in region.foreign]
+            now_ms += bool(write.follows)  # a row takes time to arrive
             region.unread[partition].append(model.write("a", write))
         elif steps(regions):
             step, argument = dice.choice(steps(regions))
