@@ -104,6 +104,25 @@ async def test_a_connector_that_was_paused_overwrites_nothing_later(pair):
         await site.shows(dict.fromkeys(keys, NEW))
 
 
+@pytest.mark.parametrize("is_loaded_late", [False, True])
+async def test_a_lone_tombstone_is_as_far_behind_as_the_events_around_it(pair, is_loaded_late):
+    east, west = pair
+    await add(*pair[is_loaded_late:])
+    for key in ("compacted", "paused"):
+        west.produce(key, event("u", NEW, age_ms=2 * HOUR_MS))
+    for partition in (0, 1):
+        change = event("c", OLD, age_ms=3 * HOUR_MS)
+        east.produce(f"before {partition}", change, age_ms=3 * HOUR_MS, partition=partition)
+    await asyncio.sleep(10)
+    east.produce("compacted", None)
+    east.produce("paused", None, partition=1)
+    east.produce("after", event("c", OLD, age_ms=150 * MINUTE_MS), partition=1)
+    await add(east)
+    await loaded(east)
+    for site in pair:
+        await site.shows(dict.fromkeys(("before 0", "before 1", "after"), OLD) | {"paused": NEW})
+
+
 async def test_the_time_is_read_in_avro_and_in_connect_s_envelope(pair):
     east, west = pair
     await add(east, west)

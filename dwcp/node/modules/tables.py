@@ -8,9 +8,11 @@ from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
 from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.table_inputs import TableInputs
+from streams.mirror.model.seams import Reversal
 from streams.mirror.stranded.copied_offsets import CopiedOffsets
 from streams.monitoring.problems import Problem
 from streams.ownership.assignment import Member
+from streams.settings_keys import SettingPrefix
 from streams.state.tables.io.choosing import Choices
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.replay_requests import ReplayServer
@@ -29,6 +31,10 @@ class TablesModule(Module):
         self._node = node
         self._merged = state.merged
         self._inputs = TableInputs(erasures, node.settings, node.row_rules.is_copy)
+        self._reversals: dict[str, Reversal] = {}
+        node.settings.subscribe(
+            SettingPrefix.MIRROR_REVERSED, self._on_reversal, self._reversals.clear
+        )
         round_s = node.config.state.round_ms / 1_000
         self.tables = Tables(
             TableContext(
@@ -41,6 +47,7 @@ class TablesModule(Module):
                 node.fail,
                 before_rows=[node.restrictions.before_rows, self._inputs.cut],
                 erasures=self._inputs.erasures,
+                handovers_ms=self._handovers_ms,
                 is_copy=node.row_rules.is_copy,
                 copied_offsets=CopiedOffsets(node.settings.log).of,
                 first_loaded_ms=node.row_rules.marks.marked_ms,
@@ -85,6 +92,13 @@ class TablesModule(Module):
         """Return when no earlier record of an erased subject can become a row of a partition."""
         declared, once_loaded = self.tables.declared(), self._node.restrictions.tables.topics
         await self._inputs.settle(partition, {*declared, *once_loaded}, self.tables.context)
+
+    def _on_reversal(self, name: str, value: Json | None) -> None:
+        if value is not None:  # its time stays true when its rule is removed
+            self._reversals[name] = Reversal.from_json(value)
+
+    def _handovers_ms(self, topic_id: str) -> list[int]:
+        return [one.planned_ms for one in self._reversals.values() if one.target_id == topic_id]
 
     def _topic_settings(self) -> TopicSettings:
         state, copies = self._node.config.state, self._node.replication_factor

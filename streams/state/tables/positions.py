@@ -2,9 +2,12 @@
 
 import json
 from collections.abc import Mapping
-from typing import NamedTuple, Self
+from typing import Final, NamedTuple, Self
 
 from connectors.log import EpochOffset
+from streams.state.tables.tombstone_times import EventTime
+
+_NEVER_MS: Final = 1 << 62
 
 
 class Position(NamedTuple):
@@ -13,11 +16,25 @@ class Position(NamedTuple):
     Attributes:
         latest_ms: The greatest time of the rows before it.
         event_ms: The time of the last change event before it, if there is one.
+        event_sent_ms: That event's timestamp; None if 0.8.0 has read it.
     """
 
     offset: int
     latest_ms: int = 0
     event_ms: int | None = None
+    event_sent_ms: int | None = None
+
+    @property
+    def event(self) -> EventTime | None:
+        """The last change event. Without its timestamp, a tombstone gets its very time."""
+        if self.event_ms is None:
+            return None
+        return EventTime(self.event_ms, self.event_sent_ms or _NEVER_MS)
+
+    def after(self, offset: int, event: EventTime | None) -> Self:
+        """Return the position at a later offset, which follows this event."""
+        event_ms, sent_ms = event or (None, None)
+        return self._replace(offset=offset, event_ms=event_ms, event_sent_ms=sent_ms)
 
 
 class InputNote(NamedTuple):
@@ -50,7 +67,7 @@ class InputNote(NamedTuple):
         if not text:
             return cls()
         fields = json.loads(text)
-        positions = {int(n): Position(*one[:3]) for n, one in fields["positions"].items()}
+        positions = {int(n): Position(*one[:4]) for n, one in fields["positions"].items()}
         topic_id, envelope, reading = fields["topic_id"], fields["envelope"], fields["reading"]
         ends = {int(n): EpochOffset(*end[:2]) for n, end in fields.get("fetched_ends", {}).items()}
         has_rows = fields.get("has_rows", any(one.latest_ms for one in positions.values()))

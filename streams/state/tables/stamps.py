@@ -84,6 +84,11 @@ def has_lane(stamp: int) -> bool:
     return LANE_COUNT_MIN <= _lane_in(stamp) < OLD_ROW_BIT
 
 
+def is_after(stamp: int, time_ms: int) -> bool:
+    """Tell whether a row is known to be written after a time. An old one only knows its hour."""
+    return _hour_of(stamp) > _hour(time_ms) if is_old(stamp) else stamp_wall_ms(stamp) > time_ms
+
+
 def row_stamp(timing: Timing, current: Current | None, now_ms: int) -> int | None:
     """Return a record's stamp; None if it must not replace the key's row. `now_ms` is Kafka's."""
     window_ms = _window_ms(now_ms)

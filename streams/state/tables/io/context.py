@@ -30,6 +30,7 @@ class TableContext:
         is_copy: Tells whether a mirror has filled a topic.
         copied_offsets: Returns where, for the topic with an id: `CopiedOffsets`.
         first_loaded_ms: When this region first loaded each topic, even if it was dropped since.
+        handovers_ms: Given a topic's id, when a mirror into it was last reversed.
         unstated: The topics for which nobody has said whether they have an envelope.
         with_events: Those of them whose change events this node has published whole.
         drops: The last one of each topic that has had one.
@@ -45,6 +46,7 @@ class TableContext:
     fail: Fail
     before_rows: list[Callable[[str], Awaitable[None]]]
     erasures: Erasures
+    handovers_ms: Callable[[str], list[int]]
     is_copy: Callable[[str], bool]
     copied_offsets: Callable[[str], Awaitable[Mapping[int, Sequence[range]]]]
     first_loaded_ms: Mapping[str, int]

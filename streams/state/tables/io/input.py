@@ -297,6 +297,8 @@ class TableInput:
         reader = await self.reader(records)
         await self._formats.check_records(reader, records, needs_row=False)
         offsets = {number: partition.offsets for number, partition in self.partitions.items()}
+        notes = [partition.note for partition in self.partitions.values()]
+        reader.times.resume(notes, self._context.handovers_ms(notes[0].topic_id))
         fetched = await reader.read(ranges, offsets)
         _check_registry(fetched)
         await self._drop_erased_letters(reader, fetched)
@@ -308,7 +310,7 @@ class TableInput:
                 if fetched.letters:
                     partition.note_letters()
                 rows = fetched.rows[number]
-                load = partition.load(rows, fetched.ends, ends, fetched.events_ms, order)
+                load = partition.load(rows, fetched.ends, ends, fetched.events, order)
                 loads.append(commits.create_task(load))
         self._skipped.late_count += sum(load.result() for load in loads)
         self._skipped.echo_count += fetched.echo_count

@@ -25,10 +25,10 @@ from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.store import TABLE_INPUT_NOTE
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.old_rows import OldRowGate
-from streams.state.tables.io.stamper import InputRow as InputRow  # noqa: PLC0414
-from streams.state.tables.io.stamper import Order, Stamper
+from streams.state.tables.io.stamper import InputRow, Order, Stamper
 from streams.state.tables.positions import InputNote, Position
 from streams.state.tables.rows import state_records
+from streams.state.tables.tombstone_times import EventTime
 
 IDLE_NOTE_S: Final = 5.0  # between notes, while the input has no rows for this partition
 
@@ -124,12 +124,12 @@ class TablePartition:
         rows: Sequence[InputRow],
         ends: Mapping[int, int],
         fetched_ends: Mapping[int, EpochOffset],
-        events_ms: Mapping[int, int],
+        events: Mapping[int, EventTime | None],
         order: Order | None = None,
     ) -> int:
         """Commit all rows that the input's partitions have for this one, up to `ends`.
 
-        `events_ms` has the time of the last change event before each of those, where it is known.
+        `events` has the last change event before each of those, where it is known.
 
         Returns:
             How many records were late.
@@ -139,10 +139,9 @@ class TablePartition:
         note = self.note.with_fetched(fetched_ends)
         positions = dict(self.note.positions)
         for number, end in ends.items():
-            offset, latest_ms, event_ms = positions.get(number, Position(0))
-            if end > offset:
-                offset, event_ms = end, events_ms.get(number, event_ms)
-            positions[number] = Position(offset, latest_ms, event_ms)
+            position = positions.setdefault(number, Position(0))
+            if end > position.offset:
+                positions[number] = position.after(end, events.get(number, position.event))
         if not rows:
             if positions != self.note.positions:
                 self.note = note._replace(positions=positions, advanced_ms=wall_ms())

@@ -30,15 +30,17 @@ from streams.state.tables.formats import Shape, plain, read_content, read_key, r
 from streams.state.tables.formats.debezium import EventSource
 from streams.state.tables.formats.errors import WrongFormatError
 from streams.state.tables.formats.foreign import blaming_long
+from streams.state.tables.formats.unwrapped import unwrapped_source
 from streams.state.tables.formats.values import Content, is_event_row
 from streams.state.tables.io.catalog import ShapeCatalog
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.event_times import EventTimes, as_sent
 from streams.state.tables.io.key_spaces import ids_in
-from streams.state.tables.io.partition import InputRow
+from streams.state.tables.io.stamper import InputRow
 from streams.state.tables.naming import clash_refusal, is_of_format
 from streams.state.tables.rows import CHANGE_BYTES, Row, entity_type_of, is_echo
 from streams.state.tables.shapes import Part
+from streams.state.tables.tombstone_times import EventTime
 from streams.topics import STATE
 
 STEP_RECORDS: Final = 500  # in one turn of the event loop
@@ -59,14 +61,14 @@ class FetchedRows:
     Attributes:
         rows: By state partition.
         ends: By the input's partition, the offset up to which it was read.
-        events_ms: Likewise, the time of the last change event before that offset.
+        events: Likewise, the last change event before that offset.
         echo_count: The records that were skipped as copies of the output's.
         failure: Why the rest of the fetch has to wait.
     """
 
     rows: defaultdict[int, list[InputRow]] = field(default_factory=lambda: defaultdict(list))
     ends: dict[int, int] = field(default_factory=dict)
-    events_ms: dict[int, int] = field(default_factory=dict)
+    events: dict[int, EventTime | None] = field(default_factory=dict)
     letters: list[tuple[Place, LogRecord, DwcpError]] = field(default_factory=list)
     echo_count: int = 0
     failure: SchemaRegistryError | None = None
@@ -83,6 +85,7 @@ class RowReader:
 
     Attributes:
         given_schemas: What an operator says that all ids in keys or values stand for.
+        times: Dates its rows.
     """
 
     def __init__(
@@ -99,14 +102,14 @@ class RowReader:
         self._value_schemas: _Confirmed = defaultdict(tuple)
         self._oldest_ms = 0
         has_envelope = table.envelope is not Envelope.NONE
-        self._times = EventTimes(self._source_of, has_envelope=has_envelope)
+        self.times = EventTimes(self._source_of, has_envelope=has_envelope)
         self._doubts_envelope = table.topic in context.unstated - context.with_events
 
     async def read(
         self, ranges: Sequence[RecordRange], offsets: Mapping[int, Mapping[int, int]]
     ) -> FetchedRows:
         """Read a fetch; `offsets` has the first that each of our state partitions wants."""
-        fetched = FetchedRows(events_ms=self._times.last_ms)
+        fetched = FetchedRows(events=self.times.last)
         times_ms = (record.record_time_ms for part in ranges for record in part.records)
         self._oldest_ms = min(times_ms, default=0)
         for part in ranges:
@@ -146,26 +149,23 @@ class RowReader:
         self, part: RecordRange, wanted: Mapping[int, int], fetched: FetchedRows
     ) -> None:
         partition, _, end, records = part
-        previous = None  # the last record with a value
+        self.times.begin(partition, records)
         for count, record in enumerate(records, start=1):
             try:
-                await self._take(record, previous, partition, wanted, fetched)
+                await self._take(record, partition, wanted, fetched)
             except SchemaRegistryError as error:
                 place = f"offset {record.offset} of partition {partition}"
                 fetched.failure = SchemaRegistryError(f"{place} waits for its schema ({error})")
                 end = record.offset
                 break
-            if record.value is not None:
-                previous = record
             if count % STEP_RECORDS == 0:
                 await asyncio.sleep(0)
         fetched.ends[partition] = end
-        await self._times.note_end(partition, previous)
+        await self.times.end(end)
 
     async def _take(
         self,
         record: LogRecord,
-        previous: LogRecord | None,
         partition: int,
         wanted: Mapping[int, int],
         fetched: FetchedRows,
@@ -184,13 +184,16 @@ class RowReader:
                 fetched.echo_count += 1
                 return
             row, source = await self._row(record, entity_id, key_shape)
-            taken = await self._times.dated(row, source, record, previous, partition)
+            taken = await self.times.dated(row, source, record)
             fetched.rows[number].append(taken)
         except (EventError, RecordTooLargeError) as error:
             if offset >= wanted.get(number, offset + 1):
                 fetched.letters.append((Place(self._table.topic, partition, offset), record, error))
 
     async def _source_of(self, record: LogRecord) -> EventSource | None:
+        if self._table.envelope is Envelope.NONE:
+            row, _ = await self._content(record)
+            return unwrapped_source(row[0] if row else None, record.headers)
         read = partial(read_source, record.value or b"", record.headers)
         return await self._decode(record, Part.VALUE, read)
 

@@ -20,8 +20,8 @@ from schemas.safe_text import safe_text
 from streams.state.records.dead_letters import read_dead_letter
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.input import TableInput
-from streams.state.tables.io.partition import InputRow
 from streams.state.tables.io.reader import STEP_RECORDS, FetchedRows, RowReader
+from streams.state.tables.io.stamper import InputRow
 from streams.state.tables.replays import (
     ReplayReport,
     ReplayRequest,

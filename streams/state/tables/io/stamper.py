@@ -21,6 +21,7 @@ from streams.state.tables.stamps import (
     Timing,
     following_stamp,
     has_lane,
+    is_after,
     is_old,
     lane_of,
     row_stamp,
@@ -33,18 +34,20 @@ class InputRow(NamedTuple):
 
     Attributes:
         time_ms: The record's timestamp.
-        written_ms: When the row counts as written; None for the time of `Position.event_ms`.
+        written_ms: When the row counts as written.
         is_undated: See `Timing`.
         is_event: It is a database's change event, or the tombstone of one.
+        is_overdue: That event was made before the input changed hands, and sent after that.
     """
 
     row: Row
     partition: int
     offset: int
     time_ms: int
-    written_ms: int | None
-    is_undated: bool
-    is_event: bool
+    written_ms: int
+    is_undated: bool = False
+    is_event: bool = False
+    is_overdue: bool = False
 
 
 class Order(NamedTuple):
@@ -96,17 +99,14 @@ class Stamper:
         """Stamp the rows of a fetch, and note their times in `positions`."""
         self._latest_ms = {number: position.latest_ms for number, position in positions.items()}
         for one in rows:
-            time_ms = self._tombstone_ms(one) if one.written_ms is None else one.written_ms
-            self._add(one, time_ms, is_replayed=False, is_in_order=True)
+            self._add(one, is_replayed=False, is_in_order=True)
         self._check_clock()
         for number, position in positions.items():
             positions[number] = position._replace(latest_ms=self._latest_ms[number])
 
     def add_replayed(self, one: InputRow, *, is_last: bool) -> None:
         """Stamp the row of a dead letter, which `is_last` if no record of its key follows it."""
-        # The last event of its partition may be much later than its record.
-        time_ms = one.time_ms if one.written_ms is None else one.written_ms
-        self._add(one, time_ms, is_replayed=True, is_in_order=is_last)
+        self._add(one, is_replayed=True, is_in_order=is_last)
         self._check_clock()
 
     def is_follower(self, one: InputRow) -> bool:
@@ -116,11 +116,11 @@ class Stamper:
             return False
         return one.time_ms <= stamp_wall_ms(version.stamp) and self._follows(one, version)
 
-    def _add(self, one: InputRow, time_ms: int, *, is_replayed: bool, is_in_order: bool) -> None:
-        row, partition, offset = one.row, one.partition, one.offset
+    def _add(self, one: InputRow, *, is_replayed: bool, is_in_order: bool) -> None:
+        row, partition, offset, time_ms = one.row, one.partition, one.offset, one.written_ms
         stamp_of = row_stamp
         if self._judge is not None:
-            erased = self._judge(row.entity_id, self._record(one, time_ms, is_replayed=is_replayed))
+            erased = self._judge(row.entity_id, self._record(one, is_replayed=is_replayed))
             if erased is Erased.SINCE:
                 return
             stamp_of = stamp_after_erasure if erased is Erased.BEFORE else row_stamp
@@ -130,6 +130,8 @@ class Stamper:
         if drop and version and drop.covers(version.stamp):
             version = None
         current = self._current(row.entity_id, version)
+        if one.is_overdue and current and is_after(current.stamp, time_ms):
+            return
         previous_ms = self._latest_ms.get(partition, 0)
         lane = lane_of(self._note.reading, partition)
         sent_ms = one.time_ms if one.is_event else None
@@ -193,16 +195,11 @@ class Stamper:
             return True
         return not entity.is_visible and is_old(version.stamp)
 
-    def _tombstone_ms(self, tombstone: InputRow) -> int:
-        """Return the time of a tombstone whose fetch has no change event before it."""
-        position = self._note.positions.get(tombstone.partition)
-        return (position and position.event_ms) or tombstone.time_ms
-
-    def _record(self, one: InputRow, time_ms: int, *, is_replayed: bool) -> InputRecord:
+    def _record(self, one: InputRow, *, is_replayed: bool) -> InputRecord:
         # A snapshot may update a row that was written again after its erasure.
         is_update = one.is_undated and self._has_live_row(one.row.entity_id)
         is_dated = one.is_event and one.row.document is not None and not is_update
-        event_ms = time_ms if is_dated else None
+        event_ms = one.written_ms if is_dated else None
         topic_id = self._note.topic_id
         return InputRecord(topic_id, one.partition, one.offset, one.time_ms, is_replayed, event_ms)
 
