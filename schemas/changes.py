@@ -27,6 +27,8 @@ AGE_MS_MAX: Final = 7 * 86_400_000
 DEPTH_MAX: Final = 100  # of objects and arrays in each other; Python's JSON gives up below 1,000
 WITHHELD: Final = "withheld"
 """Key-space of a change that its region kept to itself: it has no content, only a place."""
+ROW_TYPE: Final = "dwcp.row:"
+"""Begins the type of an entity that is the row of a shared table."""
 LATE: Final = "+late"
 """Ends the id of a change that is sent again with its old stamp, and must replace nothing newer."""
 LATE_BLIND: Final = f"+blind{LATE}"
@@ -252,7 +254,12 @@ def overwrites(change: StateChange) -> bool:
 
 def only_overwrites(change: StateChange) -> bool:
     """Tell whether a change has only such parts, so that applying it twice does no harm."""
-    return all(delta["operation"] in _REGISTER for delta in change["deltas"])
+    return are_overwrites(change["deltas"])
+
+
+def are_overwrites(deltas: Iterable[FieldDelta]) -> bool:
+    """Tell whether deltas only set and remove, so that a later put leaves nothing of them."""
+    return all(delta["operation"] in _REGISTER for delta in deltas)
 
 
 def check_change(change: StateChange, record_time_ms: int, *, clamps: bool = False) -> int:

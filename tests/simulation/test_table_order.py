@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from dwcp_client import DwcpError
 
 from streams.state.tables.declarations import Envelope
 from tests.harness.cli import typed
@@ -80,6 +81,10 @@ async def test_a_record_replaces_a_row_that_was_written_over_http(pair):
     await shown(pair, a=1)
     async with east.region.client() as dwcp:
         await dwcp.put(f"{TOPIC}/a", {"n": 2})
+        with pytest.raises(DwcpError, match="shared table's row"):
+            await dwcp.put(f"{TOPIC}/a", {"n": 0}, ttl_s=60)
+        with pytest.raises(DwcpError, match="shared table's row"):
+            await dwcp.patch(f"{TOPIC}/a", add={"/visits": 1})
     await asyncio.sleep(3)
     east.produce("a", {"n": 3}, age_ms=30_000)
     await shown(pair, a=3)

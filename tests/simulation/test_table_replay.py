@@ -187,3 +187,23 @@ async def test_the_console_replays_a_row_as_a_row():
 
         assert answer == (200, {"changes": 1, "is_superseded": False})
         await east.shows({"a": row(1)})
+
+
+async def test_an_old_letter_is_refused_if_its_row_s_delete_may_be_forgotten(replay):
+    async with sites("east") as (east,):
+        await east.region.start()
+        east.create(1)
+        await east.add()
+        east.produce("kept", row(1), schema=SCHEMA)
+        await east.shows({"kept": row(1)})
+        await east.region.stop()
+        await asyncio.sleep(16 * DAY_MS / 1_000)
+        await east.region.start()
+        east.produce("unknown", unknown(row(1)), age_ms=MONTHS_MS)
+        east.produce("kept", unknown(row(2)), age_ms=MONTHS_MS)
+        await until_letters(east, 2)
+        result = await replay(east)
+        assert (result["replayed"], [*result["refused"]]) == (1, names(1))
+        assert "deleted and forgotten" in result["refused"][names(1)[0]]
+        await east.shows({"kept": row(2)})
+        assert [*await east.letters()] == names(1)

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
+from schemas.changes import ROW_TYPE, are_overwrites
 from schemas.clocks import pack_stamp
 from schemas.errors import ConflictError, PartitionNotHeldError
 from schemas.field_writes import needs_seen
@@ -127,6 +128,7 @@ class Decider:
                 decision.effective[index] = change.written
                 decision.ownerless.add(index)
                 continue
+            _check_row(change, partition)
             if entity_id not in trials:
                 trials[entity_id] = self._trial(partition, entity_id)
             trial = trials[entity_id]
@@ -190,6 +192,19 @@ def _slots(written: Written, set_operation: Literal["insert", "discard"]) -> Ite
         yield _Slot(written["entity"], path, "")
     for path, members in written.get(set_operation, {}).items():
         yield from (_Slot(written["entity"], path, member_text(member)) for member in members)
+
+
+def _check_row(change: Change, partition: OwnedPartition) -> None:
+    """Raise `ConflictError` for what would outlast the later records of a shared table's row."""
+    if change.written.get(TTL) is None and are_overwrites(change.content.deltas):
+        return
+    entity = partition.state.entities.get(change.entity_id)
+    if entity is not None and entity.entity_type.startswith(ROW_TYPE):
+        cause = (
+            "it is a shared table's row, whose later records could not replace a lifetime, "
+            "counter or set: write the whole row, or plain values"
+        )
+        raise ConflictError(cause).logged_as(cause)
 
 
 def _check_without_owner(change: Change) -> None:
