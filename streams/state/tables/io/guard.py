@@ -16,6 +16,7 @@ from schemas.state_records import changes_of
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.tables.drops import Drop
 from streams.state.tables.io.context import TableContext
+from streams.state.tables.io.old_rows import RowAges
 from streams.state.tables.io.partition import TablePartition
 from streams.state.tables.rows import OLD_ROW, Row, row_change, row_type_of, state_records
 from streams.state.tables.stamps import is_old, rescue_stamp
@@ -62,7 +63,9 @@ class OldRowGuard:
             entity_id = change["entity_id"]
             by_topic[key_space_of(entity_id)][entity_id] = stamps[entity_id]
         for topic, threatened in by_topic.items():
-            partition = TablePartition(self._context, topic, owned)
+            partition = TablePartition(
+                self._context, topic, owned, RowAges(self._context, topic, ())
+            )
             async with partition.writing():
                 changes = self._rescues(owned, threatened, await partition.now_ms())
                 if records := [*state_records(changes)]:

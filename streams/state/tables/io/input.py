@@ -33,6 +33,7 @@ from streams.state.tables.io.catalog import ShapeCatalog
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.format_checks import FormatChecks
 from streams.state.tables.io.lookout import Lookout
+from streams.state.tables.io.old_rows import RowAges
 from streams.state.tables.io.partition import TablePartition
 from streams.state.tables.io.reader import FetchedRows, NoRegistryError, RowReader
 from streams.topics import SHIPPED_BYTES_MAX
@@ -98,7 +99,10 @@ class TableInput:
         held: Mapping[int, OwnedPartition],
         skipped: Skipped,
     ) -> None:
-        self.partitions = {n: TablePartition(context, table.topic, one) for n, one in held.items()}
+        ages = RowAges(context, table.topic, held.values())
+        self.partitions = {
+            n: TablePartition(context, table.topic, one, ages) for n, one in held.items()
+        }
         # Only the partitions' own writers are used, and a fenced one is given up.
         retried = (Exception, WriterFencedError)
         self.retries = Retries("table.failed", on=retried, has_own_status=True, table=table.topic)

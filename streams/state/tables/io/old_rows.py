@@ -1,11 +1,13 @@
 """Stops a table before it loads an old row that it may have deleted and forgotten."""
 
-from collections.abc import Mapping
+import asyncio
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from connectors.timing import wall_ms
 from schemas.changes import StateChange
 from schemas.errors import TableError
+from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.tables.ages import REMEMBERED_MS, marked_beginnings, marker, row_times
 from streams.state.tables.choices import choices_text
@@ -25,16 +27,45 @@ class OldRow(NamedTuple):
     is_snapshot: bool
 
 
+class RowAges:
+    """What the rows in a node's partitions show of a table's age, for regions without markers."""
+
+    def __init__(self, context: TableContext, topic: str, held: Iterable[OwnedPartition]) -> None:
+        self._context = context
+        self._topic = topic
+        self._scanned_ms = {owned.state: 0 for owned in held}
+        self._earliest_ms: dict[str, int] = {}
+        self._scanning = asyncio.Lock()
+
+    async def beginnings(self, now_ms: int) -> dict[str, int]:
+        """Return the earliest time at which each region may have loaded one of its rows."""
+        async with self._scanning:
+            for state, scanned_ms in self._scanned_ms.items():
+                is_due = now_ms >= scanned_ms + SCANNED_MS
+                if is_due and not _unheard_regions(self._context, state, now_ms):
+                    await self._scan(state)
+                    self._scanned_ms[state] = now_ms
+        return self._earliest_ms
+
+    async def _scan(self, state: PartitionState) -> None:
+        drop = self._context.drops.get(self._topic, Drop())
+        for bucket in range(len(state.buckets)):
+            await self._context.manager.context.bulk.slices.wait()
+            for region, time_ms in row_times(state.buckets[bucket], self._topic, drop):
+                self._earliest_ms[region] = min(time_ms, self._earliest_ms.get(region, time_ms))
+
+
 class OldRowGate:
     """Judges the old rows of one table in one state partition, which are given by entity."""
 
-    def __init__(self, context: TableContext, topic: str, owned: OwnedPartition) -> None:
+    def __init__(
+        self, context: TableContext, topic: str, owned: OwnedPartition, row_ages: RowAges
+    ) -> None:
         self._context = context
         self._region = context.region
         self._topic = topic
         self._state = owned.state
-        self._by_rows: dict[str, int] = {}  # each region's beginning
-        self._scanned_ms = 0
+        self._row_ages = row_ages
 
     @property
     def is_marked(self) -> bool:
@@ -49,7 +80,7 @@ class OldRowGate:
 
     async def doubtful(self, rows: Mapping[str, OldRow], now_ms: int) -> Mapping[str, OldRow]:
         """Return the rows that the table may have deleted and forgotten."""
-        if not rows or self._unheard_regions(now_ms):
+        if not rows or _unheard_regions(self._context, self._state, now_ms):
             return rows
         beginnings = await self._beginnings(now_ms)
         if min(beginnings.values(), default=now_ms) >= now_ms - REMEMBERED_MS:
@@ -78,31 +109,22 @@ class OldRowGate:
     def _question(self, place: str, now_ms: int) -> str:
         subject = f"{place} has a row that is from a snapshot or over two weeks old"
         choices = choices_text(self._topic)
-        if unheard := ", ".join(self._unheard_regions(now_ms)):
+        if unheard := ", ".join(_unheard_regions(self._context, self._state, now_ms)):
             return (
                 f"{subject}, and {unheard} may have deleted it long ago: wait until state has "
                 f"arrived from there, or {choices}"
             )
         return f"{subject}, which the table may have deleted and forgotten: {choices}"
 
-    def _unheard_regions(self, now_ms: int) -> list[str]:
-        """Return those in which the table may be old without our knowing it."""
-        others = self._context.manager.view.possible_origins - {self._region}
-        heard_ms = self._state.heard_ms
-        return sorted(one for one in others if heard_ms.get(one, 0) < now_ms - REMEMBERED_MS)
-
     async def _beginnings(self, now_ms: int) -> dict[str, int]:
         """Return when each region began to write the table, in Unix milliseconds."""
         marked = marked_beginnings(self._state, self._topic)
-        if self._state.origins() - marked.keys() and now_ms >= self._scanned_ms + SCANNED_MS:
-            self._by_rows, self._scanned_ms = await self._scan(), now_ms
-        return self._by_rows | marked
+        if self._state.origins() - marked.keys():
+            return await self._row_ages.beginnings(now_ms) | marked
+        return marked
 
-    async def _scan(self) -> dict[str, int]:
-        earliest_ms: dict[str, int] = {}
-        drop = self._context.drops.get(self._topic, Drop())
-        for bucket in range(len(self._state.buckets)):
-            await self._context.manager.context.bulk.slices.wait()
-            for region, time_ms in row_times(self._state.buckets[bucket], self._topic, drop):
-                earliest_ms[region] = min(time_ms, earliest_ms.get(region, time_ms))
-        return earliest_ms
+
+def _unheard_regions(context: TableContext, state: PartitionState, now_ms: int) -> list[str]:
+    """Return those in which a table may be old without a partition's knowing it."""
+    others = context.manager.view.possible_origins - {context.region}
+    return sorted(one for one in others if state.heard_ms.get(one, 0) < now_ms - REMEMBERED_MS)

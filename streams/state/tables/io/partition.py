@@ -24,7 +24,7 @@ from streams.state.partitions.lifecycle import Phase, not_active
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.store import TABLE_INPUT_NOTE
 from streams.state.tables.io.context import TableContext
-from streams.state.tables.io.old_rows import OldRowGate
+from streams.state.tables.io.old_rows import OldRowGate, RowAges
 from streams.state.tables.io.stamper import InputRow, Order, Stamper
 from streams.state.tables.positions import InputNote, Position
 from streams.state.tables.rows import state_records
@@ -42,7 +42,9 @@ class TablePartition:
         note: How far the input is loaded. It is ahead of the stored one only by others' rows.
     """
 
-    def __init__(self, context: TableContext, topic: str, owned: OwnedPartition) -> None:
+    def __init__(
+        self, context: TableContext, topic: str, owned: OwnedPartition, row_ages: RowAges
+    ) -> None:
         self.owned = owned
         self.note = InputNote()
         self._context = context
@@ -50,7 +52,7 @@ class TablePartition:
         self._topic = topic
         self._note_name = TABLE_INPUT_NOTE + topic
         self._lock = context.locks[topic, owned.number]
-        self._old_rows = OldRowGate(context, topic, owned)
+        self._old_rows = OldRowGate(context, topic, owned, row_ages)
         self._stored = InputNote()
         self._stored_s = time.monotonic()
         self._committed_end = 0  # of our last rows in `dwcp.state`
