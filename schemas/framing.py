@@ -6,6 +6,7 @@ An id means something only to the Schema Registry of one region.
 """
 
 import enum
+import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -20,6 +21,9 @@ _LONG_ID_BYTES: Final = 8
 _GUID_PREFIX_BYTES: Final = 17
 _GLUE_PREFIX_BYTES: Final = 18
 _GLUE_STARTS: Final = (b"\3\0", b"\3\5")  # without and with compression
+_PLACE_HEADER: Final = re.compile(  # Apicurio's and Cloudera's, which `framings` does not read
+    r"apicurio\.(key|value)\.(groupId|artifactId|version)|(key|value)\.schema\.version\.id"
+)
 
 
 class IdKind(enum.StrEnum):
@@ -106,6 +110,11 @@ def name_in_headers(headers: Headers, *, is_key: bool = False) -> SchemaName | N
         elif len(value) <= _LONG_ID_BYTES:
             found = SchemaName(kinds[name], _number(value))
     return found
+
+
+def is_id_header(name: str) -> bool:
+    """Tell whether a header of this name tells where a schema is in one region's registry."""
+    return name in KEY_ID_HEADERS or name in VALUE_ID_HEADERS or bool(_PLACE_HEADER.fullmatch(name))
 
 
 def indexes_in_headers(headers: Headers, *, is_key: bool = False) -> bytes:

@@ -47,6 +47,7 @@ LARGE_ENTITIES: Final = Feature("storing entities in pieces", 3, Readers.REGION)
 LARGE_TRANSFERS: Final = Feature("sending entities in pieces", 3, Readers.NODE)
 TRIMMED_STATE: Final = Feature("deleting old changes", 3, Readers.REGION)
 TABLE_OPTIONS: Final = Feature("a table's formats, headers and layout", 3, Readers.REGION)
+ROW_MARKS: Final = Feature("a row's headers, and its key's spelling", 3, Readers.FEDERATION)
 FEATURES: Final = (
     DETOUR_WAIT,
     SERVICE_CREDENTIALS,
@@ -54,4 +55,5 @@ FEATURES: Final = (
     LARGE_TRANSFERS,
     TRIMMED_STATE,
     TABLE_OPTIONS,
+    ROW_MARKS,
 )

@@ -50,7 +50,9 @@ class _Table:
         keys = shapes[Part.KEY]
         if not keys or any(may_be_key(key, shape) for shape in keys):
             return []
-        if await self._has_text_keys({JSON, *shapes[Part.VALUE]}):
+        types = [row_type_of(line["type"]) for line in first]  # which may have marks
+        is_text = any(one and one.key == TEXT.name for one in types)
+        if is_text or await self._has_text_keys({JSON, *shapes[Part.VALUE]}):
             return []
         return sorted({form_of_keys(shape) for shape in keys})
 

@@ -6,11 +6,12 @@ from unittest.mock import patch
 
 import pytest
 
+from connectors.log import NewRecord
 from schemas.clocks import COUNT_MAX, pack_stamp, stamp_wall_ms
 from schemas.partitioning import partition_of
 from streams.erasure.io.partitions import PartitionSweeper
 from streams.state.admin.offset_reset import accept
-from streams.state.tables.declarations import Envelope
+from streams.state.tables.declarations import DataFormat, Envelope
 from streams.state.tables.io.guard import OldRowGuard
 from streams.state.tables.stamps import WINDOW_MS
 from streams.topics import DEADLETTER, MERGED, SETTINGS, STATE, TABLES
@@ -118,6 +119,21 @@ async def test_the_search_reads_avro_keys_and_dead_letters_and_ends_with_compact
             east.cluster.compact((topic, partition))
     _, report = await erase(east.region.node, ANN)
     assert places(report) == {("east", STATE), ("east", DEADLETTER)}
+
+
+async def test_a_long_key_is_erased_by_its_decimal_text(east):
+    key = (17).to_bytes(8)
+    east.cluster.append(TOPIC, 0, NewRecord(key, b"{}", (("user", b"ann"),)))
+    east.produce(key, b"{no row")
+    await east.add(key_format=DataFormat.LONG, headers=("user",))
+    await east.region.world.until(east.records, 20, "the row")
+
+    _, report = await erase(east.region.node, f"{TOPIC}/17", 30)
+    assert {("east", topic) for topic in (TOPIC, OUTPUT, DEADLETTER)} <= places(report)
+    await east.add(key_format=DataFormat.LONG, value_format=DataFormat.BYTES)  # reads it again
+    await asyncio.sleep(3)
+    tombstone = east.records()[-1]
+    assert (tombstone.key, tombstone.value, "user" in dict(tombstone.headers)) == (key, None, False)
 
 
 async def test_an_old_row_that_arrives_during_an_erasure_has_no_row_written_again(east):

@@ -59,6 +59,16 @@ class Levels:
             awaited = awaited._replace(regions=(), unheard=())
         awaited.refuse(feature)
 
+    async def is_lacking(self, feature: Feature) -> bool:
+        """Tell whether a node or a region is known to lack a feature; raises `LogError`.
+
+        Unlike `require`, this does not count a region that has never been heard of.
+        """
+        if not self._is_read:
+            await self.catch_up()
+        awaited = self._below(feature.level)
+        return bool(awaited.nodes or (awaited.regions and feature.readers is Readers.FEDERATION))
+
     def to_json(self) -> dict[str, object]:
         """Return `level` of the node's status."""
         awaited = self._below(OWN_LEVEL)._replace(unheard=())  # status reports their silence

@@ -216,6 +216,15 @@ class Registry:
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             raise SchemaRegistryError(f"{self.url}: no schema in the answer for {name}") from error
 
+    async def text_of(self, name: SchemaName) -> str:
+        """Return the text that an id stands for; empty if there is none, or it imports others."""
+        if name.kind is not IdKind.ID or int(name.identifier) > _ID_MAX:
+            return ""
+        match await self._with_id(int(name.identifier), name.subject):
+            case {"schema": str(text)} as answer if not answer.get("references"):
+                return text
+        return ""
+
     async def has_id(self, subject: str, number: int) -> bool:
         """Tell whether a consumer that reads with a subject finds any schema under an id."""
         return await self._with_id(number, subject) is not None

@@ -33,6 +33,10 @@ class SchemaSource(Protocol):
         """Return the schema with a name; None if there is none."""
         ...
 
+    async def text_of(self, name: SchemaName) -> str:
+        """Return the text that an id stands for; empty if there is none, or it imports others."""
+        ...
+
     async def schemas_under(self, subject: str) -> dict[int, WriterSchema]:
         """Return the latest schemas of a subject, by id."""
         ...

@@ -5,16 +5,17 @@ from typing import Final
 
 import xxhash
 
-from connectors.log import LogRecord, NewRecord
+from connectors.log import Headers, LogRecord, NewRecord
 from streams.state.merged.output import Delete
 from streams.state.merged.records import VERSION_HEADER, version_of
 from streams.state.tables.rows import row_header
 
 _HASH_BYTES: Final = 8
+_HASHES: Final = 1 << 8 * _HASH_BYTES
 
 
-Written = tuple[bytes, bytes]
-"""A row's key and value, as the output's consumers get them."""
+Written = tuple[bytes, bytes, Headers]
+"""A row's key, value and all headers but its version, as the output's consumers get them."""
 
 
 class PublishedRows:
@@ -30,7 +31,7 @@ class PublishedRows:
         self.has_foreign_records = False
         self.last_delete: Delete | None = None
         self._version_format = version_format
-        self._rows: dict[str, bytes] = {}  # the value's hash, then the key
+        self._rows: dict[str, bytes] = {}  # the hash of value and headers, then the key
         self._doubtful_keys: dict[str, set[bytes]] = {}  # to be written whatever they hold
 
     @property
@@ -53,7 +54,7 @@ class PublishedRows:
         if record.value is not None:
             if former_key not in (None, key):
                 self.doubt(entity_id, former_key or b"")
-            self._rows[entity_id] = _entry(key, record.value)
+            self._rows[entity_id] = _entry(key, record.value, record.headers)
         elif former_key == key:
             del self._rows[entity_id]
             self.last_delete = Delete(key, record.record_time_ms / 1_000)
@@ -62,21 +63,26 @@ class PublishedRows:
         """Have a key written with the entity's next records."""
         self._doubtful_keys.setdefault(entity_id, set()).add(key)
 
-    def records(self, entity_id: str, row: Written | None, version: int) -> list[NewRecord]:
-        """Return the records after which an entity has this row, and no other."""
+    def records(
+        self, entity_id: str, row: Written | None, version: int, key_headers: Headers = ()
+    ) -> list[NewRecord]:
+        """Return the records after which an entity has this row, and no other.
+
+        A tombstone gets `key_headers`, without which a consumer could not read its key.
+        """
         entry, doubtful_keys = self._rows.get(entity_id), self._doubtful_keys.get(entity_id, ())
-        key, value = row or (None, None)
+        key, value, row_headers = row or (None, None, ())
         if row and entry and not doubtful_keys and entry == _entry(*row):
             return []
         version_header = (VERSION_HEADER, self._version_format % version)
         former_key = entry and entry[_HASH_BYTES:]
         records = []
         if doubtful_keys or former_key not in (None, key):
-            headers = (version_header, row_header(entity_id, None))
+            headers = (version_header, row_header(entity_id), *key_headers)
             former_keys = {former_key, *doubtful_keys} - {None, key}
             records = [NewRecord(former, None, headers) for former in former_keys]
         if row:
-            records.append(NewRecord(key, value, (version_header, row_header(entity_id, value))))
+            records.append(NewRecord(key, value, (version_header, *row_headers)))
         return records
 
     def note_taken(self, entity_id: str, last: NewRecord) -> None:
@@ -85,12 +91,16 @@ class PublishedRows:
         if last.value is None:
             self._rows.pop(entity_id, None)
         else:
-            self._rows[entity_id] = _entry(last.key or b"", last.value)
+            self._rows[entity_id] = _entry(last.key or b"", last.value, last.headers)
 
     def _key_of(self, entity_id: str) -> bytes | None:
         entry = self._rows.get(entity_id)
         return None if entry is None else entry[_HASH_BYTES:]
 
 
-def _entry(key: bytes, value: bytes) -> bytes:
-    return xxhash.xxh3_64_digest(value) + key
+def _entry(key: bytes, value: bytes, headers: Headers) -> bytes:
+    digest = xxhash.xxh3_64_intdigest(value)
+    for name, content in headers:
+        if name != VERSION_HEADER:
+            digest = hash((digest, name, content))  # it never leaves this process
+    return (digest % _HASHES).to_bytes(_HASH_BYTES) + key

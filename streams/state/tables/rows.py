@@ -49,7 +49,7 @@ def row_type_of(entity_type: str) -> RowType | None:
     if not entity_type.startswith(_TYPE):
         return None
     key, _, value = entity_type.removeprefix(_TYPE).partition(":")
-    return RowType(key, value)
+    return RowType(key, value.partition(":")[0])  # see `marks`
 
 
 def row_change(row: Row, stamp: int, region: str, source: str) -> StateChange:
@@ -71,7 +71,9 @@ def state_records(changes: Iterable[StateChange]) -> Iterator[NewRecord]:
     batch: list[StateChange] = []
     size = 0
     for change in changes:
-        change_size = len(change["entity_id"]) + len(change["document"] or "")
+        change_size = len(change["entity_id"] + change["entity_type"]) + len(
+            change["document"] or ""
+        )
         if batch and (size + change_size > _BATCH_CHARACTERS or len(batch) >= _BATCH_CHANGES):
             yield _state_record(batch)
             batch, size = [], 0
@@ -81,10 +83,9 @@ def state_records(changes: Iterable[StateChange]) -> Iterator[NewRecord]:
         yield _state_record(batch)
 
 
-def row_header(entity_id: str, value: bytes | None) -> tuple[str, bytes]:
-    """Return the header of a record of the output."""
-    data = value or b""
-    digest = xxhash.xxh3_64_intdigest(data[PREFIX_BYTES:] if is_framed(data) else data)
+def row_header(entity_id: str, data: bytes = b"") -> tuple[str, bytes]:
+    """Return the header of a record of the output, given its value without the schema's id."""
+    digest = xxhash.xxh3_64_intdigest(data)
     return ROW_HEADER, b"%016x %b" % (digest, entity_id.encode(errors="surrogateescape"))
 
 
@@ -98,8 +99,11 @@ def entity_id_in(headers: Headers) -> str | None:
 
 def is_echo(entity_id: str, value: bytes | None, headers: Headers) -> bool:
     """Tell whether a record of the input is an unchanged copy of one of the table's output."""
-    has_header = any(name == ROW_HEADER for name, _ in headers)
-    return has_header and row_header(entity_id, value) in headers
+    if not any(name == ROW_HEADER for name, _ in headers):
+        return False
+    data = value or b""  # if it is plain bytes, it only seems to have an id
+    meanings = (data, data[PREFIX_BYTES:]) if is_framed(data) else (data,)
+    return any(row_header(entity_id, one) in headers for one in meanings)
 
 
 def _state_record(changes: list[StateChange]) -> NewRecord:

@@ -9,7 +9,8 @@ import contextlib
 import re
 from typing import Any, Final
 
-from schemas.framing import Headers
+from schemas.errors import EventError
+from schemas.framing import Headers, framings
 from schemas.input_forms import SchemasOf
 from schemas.writer_schemas import UnfitDataError
 from streams.state.tables.declarations import DataFormat
@@ -29,6 +30,11 @@ from streams.state.tables.formats.shapes import TEXT, Encoding, Shape, Trait, sh
 
 ANY_VALUE: Final = "…"  # in the form of keys
 
+_SPELLED: Final = frozenset({Encoding.JSON, Encoding.CONNECT, Encoding.AVRO})
+_SIMPLE_OBJECT: Final = re.compile(  # of integers and strings without escapes, evenly spaced
+    rb'\{"\w+":( ?)%b(?:,\1"\w+":\1%b)*\}' % ((rb'(?:0|-?[1-9]\d*|"[ !#-[\]-~]*")',) * 2)
+)
+_ANY_ID: Final = b"\0\0\0\0\1"
 _SORTED: Final = Style(is_sorted=True)
 _BINARY_STARTS: Final = frozenset(map(chr, range(ord(" ")))) - {*"\t\r\n"}
 _JSON_STARTS: Final = (*"-0123456789{[", "true", "false")
@@ -83,6 +89,37 @@ def write_key(text: str, shape: Shape) -> bytes:
     except (*JSON_ERRORS, UnfitDataError):
         fault = "the key is no valid Unicode, or is nested too deep"
     raise UnfitRowError(f"{fault}: give the keys the same fields and types in all regions")
+
+
+def spelling_of(data: bytes, headers: Headers, text: str, shape: Shape) -> bytes | None:
+    """Return a key without its framing, if `write_key` would spell it in another way.
+
+    For example, a shape remembers the spaces of `{"id": 1}`, but not those of `{ "id" : 1 }`.
+    """
+    if shape.encoding not in _SPELLED:
+        return None
+    if _SIMPLE_OBJECT.fullmatch(data) and data.count(b'":') == len(shape.members or ()):
+        return None  # as most keys, which are thus not written here
+    try:
+        written = write_key(text, shape)
+    except UnfitRowError:
+        written = None
+    if written == data:
+        return None
+    payloads = [*(way.payload for way in framings(data, headers, is_key=True)), data]
+    if written in payloads:
+        return None
+    return next((one for one in payloads if is_spelling(one, text, shape)), None)
+
+
+def is_spelling(payload: bytes, text: str, shape: Shape) -> bool:
+    """Tell whether bytes without framing are a key with this text and shape."""
+    schemas = [shape.schema] if shape.schema else []
+    try:
+        read = read_key((_ANY_ID if schemas else b"") + payload, (), lambda _name: schemas)
+    except EventError:
+        return False
+    return read == (text, shape)
 
 
 def may_be_key(text: str, shape: Shape) -> bool:

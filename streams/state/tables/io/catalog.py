@@ -68,9 +68,9 @@ class ShapeCatalog:
         """Tell whether rows of a shape can be written without `note_own`."""
         return shape.name in self.shapes[part].own
 
-    async def note_own(self, part: Part, shape: Shape, time_ms: int) -> None:
+    async def note_own(self, part: Part, shape: Shape, time_ms: int, source: str = "") -> None:
         """Note a shape of our input; raises `EventError` if there are too many."""
-        used = UsedShape(self._context.region, part, shape, time_ms)
+        used = UsedShape(self._context.region, part, shape, time_ms, source)
         if len(self.shapes[part].own) >= SHAPES_MAX and not used.is_universal:
             raise unreadable(
                 f"its {part} has a schema beyond the {SHAPES_MAX:,} that a table may have: write "
@@ -149,11 +149,12 @@ class ShapeCatalog:
         if ids is None:
             raise SchemaRegistryError("its rows have schemas: set state.schema_registry.url")
         subject, known_id = f"{self._output}-{part}", self._ids.get((part, schema))
+        text = self.shapes[part].sources.get(schema) or schema.text
         if known_id is not None:
             stored = await ids.source.schema(SchemaName(IdKind.ID, str(known_id)))
             if stored is not None and is_same_encoding(stored, schema):
                 return
-        schema_id = await ids.source.publish(subject, schema.text, schema.format)
+        schema_id = await ids.source.publish(subject, text, schema.format)
         if schema_id is None:
             registered = await ids.source.schemas_under(subject)
             schema_id = next((n for n, one in registered.items() if one == schema), None)
@@ -170,7 +171,10 @@ class ShapeCatalog:
         return {part: Shapes(self._context.region, part, self._used.values()) for part in Part}
 
     def _on_shapes_changed(self) -> None:
-        self.shapes = self._indexed()
+        former, self.shapes = self.shapes[Part.KEY].sources, self._indexed()
+        for schema, source in self.shapes[Part.KEY].sources.items():
+            if schema is not None and former.get(schema, source) != source:
+                self._ids.pop((Part.KEY, schema), None)
         self._tell_listeners()
 
     def _tell_listeners(self) -> None:

@@ -21,6 +21,7 @@ from streams.state.tables.io.catalog import ShapeCatalog
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.key_spaces import ids_in
 from streams.state.tables.io.reader import RowReader
+from streams.state.tables.marks import may_be_kept
 from streams.state.tables.naming import change_refusal, clash_refusal, is_of_format
 from streams.state.tables.rows import row_type_of
 from streams.state.tables.shapes import Part
@@ -40,7 +41,13 @@ class FormatChecks:
         self._formats = {Part.KEY: table.key_format, Part.VALUE: table.value_format}
 
     def check_declared(self) -> None:
-        """Refuse formats that do not go with the envelope, or with the ids of the table's rows."""
+        """Refuse options that do not go with each other, or with the ids of the table's rows."""
+        for name in self._table.headers:
+            if not may_be_kept(name):
+                raise TableError(
+                    f"headers = {name}: DWCP writes that itself, or it has a schema's id, which "
+                    "means something else in another region. Leave it out"
+                )
         values = self._table.value_format
         is_unopened = values in (*plain.SHAPES, DataFormat.PROTOBUF)
         if is_unopened and self._table.envelope is not Envelope.NONE:

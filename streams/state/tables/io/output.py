@@ -14,6 +14,7 @@ from streams.state.tables.io.catalog import ShapeCatalog
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.key_spaces import KeySpaceListeners, ids_in
 from streams.state.tables.io.row_writer import RowWriter
+from streams.state.tables.marks import split_type
 from streams.state.tables.published import PublishedRows
 from streams.state.tables.rows import entity_id_in
 from streams.topics import TABLES
@@ -106,7 +107,7 @@ class RowOutput:
         """See `Output`."""
         is_visible = entity is not None and entity.is_visible
         row = self._writer.written(entity) if entity is not None and is_visible else None
-        return self.published.records(entity_id, row, version)
+        return self.published.records(entity_id, row, version, self._writer.key_headers(entity))
 
     def note_taken(self, entity_id: str, records: Sequence[NewRecord]) -> None:
         """See `Output`."""
@@ -118,4 +119,4 @@ class RowOutput:
         if not (changed := self._writer.replan()):
             return []
         entities = map(self._state.entities.__getitem__, ids_in(self._state, self._topic))
-        return [entity.entity_id for entity in entities if entity.entity_type in changed]
+        return [one.entity_id for one in entities if split_type(one.entity_type)[0] in changed]

@@ -22,14 +22,17 @@ from schemas.errors import (
 )
 from schemas.framing import SchemaName, framings
 from schemas.input_forms import SchemasOf
+from schemas.levels import ROW_MARKS
 from schemas.partitioning import partition_of
 from schemas.writer_schemas import WriterSchema
 from streams.state.records.dead_letters import Place
 from streams.state.tables.declarations import EVENTS_TEXT, Envelope, Table
-from streams.state.tables.formats import Shape, plain, read_content, read_key, read_source
+from streams.state.tables.formats import TEXT, Shape, plain, read_content, read_key, read_source
 from streams.state.tables.formats.debezium import EventSource
 from streams.state.tables.formats.errors import WrongFormatError
 from streams.state.tables.formats.foreign import blaming_long
+from streams.state.tables.formats.keys import spelling_of
+from streams.state.tables.formats.shapes import Encoding
 from streams.state.tables.formats.unwrapped import unwrapped_source
 from streams.state.tables.formats.values import Content, is_event_row
 from streams.state.tables.io.catalog import ShapeCatalog
@@ -37,7 +40,8 @@ from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.event_times import EventTimes, as_sent
 from streams.state.tables.io.key_spaces import ids_in
 from streams.state.tables.io.stamper import InputRow
-from streams.state.tables.naming import clash_refusal, is_of_format
+from streams.state.tables.marks import SPRING_HEADERS, Marks, marked_type, with_headers
+from streams.state.tables.naming import clash_refusal, is_of_format, is_opaque
 from streams.state.tables.rows import CHANGE_BYTES, Row, entity_type_of, is_echo
 from streams.state.tables.shapes import Part
 from streams.state.tables.tombstone_times import EventTime
@@ -101,6 +105,7 @@ class RowReader:
         self._key_schemas: _Confirmed = defaultdict(tuple)
         self._value_schemas: _Confirmed = defaultdict(tuple)
         self._oldest_ms = 0
+        self._has_older_peers = False
         has_envelope = table.envelope is not Envelope.NONE
         self.times = EventTimes(self._source_of, has_envelope=has_envelope)
         self._doubts_envelope = table.topic in context.unstated - context.with_events
@@ -111,6 +116,7 @@ class RowReader:
         """Read a fetch; `offsets` has the first that each of our state partitions wants."""
         fetched = FetchedRows(events=self.times.last)
         times_ms = (record.record_time_ms for part in ranges for record in part.records)
+        self._has_older_peers = await self._context.levels.is_lacking(ROW_MARKS)
         self._oldest_ms = min(times_ms, default=0)
         for part in ranges:
             wanted = {n: by_input.get(part.partition, 0) for n, by_input in offsets.items()}
@@ -230,14 +236,49 @@ class RowReader:
         if value_shape is not None and not self._catalog.is_own(Part.VALUE, value_shape):
             await self._note_shape(Part.VALUE, value_shape, record)
         value_name = "" if value_shape is None else value_shape.name
-        return Row(entity_id, entity_type_of(key_shape.name, value_name), document), source
+        row = Row(entity_id, entity_type_of(key_shape.name, value_name), document)
+        if record.headers or key_shape is not TEXT:
+            row = self._marked(row, record, key_shape, value_shape)
+        return row, source
+
+    def _marked(self, row: Row, record: LogRecord, key: Shape, value: Shape | None) -> Row:
+        """Add what else a row keeps, unless only that would have 0.8.0 leave it out."""
+        entity_id, entity_type, document = row
+        headers, names = record.headers, self._table.headers
+        if self._has_older_peers and not (names or is_opaque(key) or (value and is_opaque(value))):
+            return row
+        spring = tuple(one for one in headers if one[0] in SPRING_HEADERS) if headers else ()
+        spelling, named = None, []
+        if document is not None:
+            key_text = entity_id[len(self._table.topic) + 1 :]
+            spelling = spelling_of(record.key or b"", headers, key_text, key)
+            if names:
+                named = [one for one in headers if one[0] in names and one not in spring]
+                document = with_headers(document, named) if named else document
+        if not (spring or named) and spelling is None:
+            return row
+        entity_type = marked_type(entity_type, Marks(spring, spelling, bool(named)))
+        self._check_size(entity_id, entity_type + (document or ""))
+        return Row(entity_id, entity_type, document)
 
     async def _note_shape(self, part: Part, shape: Shape, record: LogRecord) -> None:
         self._check_format(part, shape)
         used = self._catalog.shapes[part].used
         if part is Part.KEY and (refusal := clash_refusal(shape.name, used)):
             raise WrongFormatError.of(refusal)
-        await self._catalog.note_own(part, shape, record.record_time_ms)
+        is_avro_key = part is Part.KEY and shape.encoding is Encoding.AVRO
+        source = await self._registered_text(record, shape) if is_avro_key else ""
+        await self._catalog.note_own(part, shape, record.record_time_ms, source)
+
+    async def _registered_text(self, record: LogRecord, shape: Shape) -> str:
+        """Return a key's schema as the registry has it; see `UsedShape.source`."""
+        if self._ids is None:
+            return ""
+        for way in framings(record.key or b"", record.headers, is_key=True):
+            text = await self._ids.source.text_of(way.schema.under(f"{self._table.topic}-key"))
+            if WriterSchema.of(text) == shape.schema:
+                return text
+        return ""
 
     def _check_format(self, part: Part, shape: Shape) -> None:
         format_ = self._table.key_format if part is Part.KEY else self._table.value_format

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
+from connectors.log import Headers
 from connectors.timing import now_s
 from schemas.errors import EventError
 from schemas.safe_text import safe_text
@@ -15,10 +16,12 @@ from streams.state.merged.output import LeftOutError
 from streams.state.merged.records import document_text
 from streams.state.tables.declarations import DataFormat
 from streams.state.tables.formats import Shape, check_same_records, read_key, write_key, write_value
+from streams.state.tables.formats.keys import is_spelling
 from streams.state.tables.io.catalog import ShapeCatalog
+from streams.state.tables.marks import KEY_HEADERS, split_type, without_headers
 from streams.state.tables.naming import format_of
 from streams.state.tables.published import Written
-from streams.state.tables.rows import RowType, row_type_of
+from streams.state.tables.rows import RowType, row_header, row_type_of
 from streams.state.tables.shapes import Part
 from streams.topics import TABLES
 
@@ -69,17 +72,28 @@ class RowWriter:
                 f"is encrypted, but a table's rows are clear text: take {self._topic} out of "
                 "encryption.key_spaces in all regions, and write the row again"
             )
-        plan = self._plans.get(entity.entity_type) or self._new_plan(entity.entity_type)
+        entity_type, marks = split_type(entity.entity_type)
+        plan = self._plans.get(entity_type) or self._new_plan(entity_type)
         if plan.lacking:
             raise LeftOutError(plan.lacking)
         key_text = entity.entity_id[len(self._topic) + 1 :]
-        key = _first_fit(Part.KEY, plan.keys, write_key, key_text)
-        document = document_text(entity, {})
+        spell = write_key if marks.spelling is None else partial(_spell, marks.spelling)
+        key_id, key = _first_fit(Part.KEY, plan.keys, spell, key_text)
+        document, headers = document_text(entity, {}), marks.headers
+        if marks.has_named_headers:
+            document, named = _without_headers(document)
+            headers += named
         write = write_value if plan.converted is None else partial(_convert, plan.converted)
-        return key, _first_fit(Part.VALUE, plan.values, write, document)
+        value_id, value = _first_fit(Part.VALUE, plan.values, write, document)
+        return key_id + key, value_id + value, (row_header(entity.entity_id, value), *headers)
+
+    def key_headers(self, entity: Entity | None) -> Headers:
+        """Return the headers that a tombstone of a row needs."""
+        headers = () if entity is None else split_type(entity.entity_type)[1].headers
+        return headers and tuple(one for one in headers if one[0] in KEY_HEADERS)
 
     def replan(self) -> set[str]:
-        """Follow a change of the catalog; return the entity types that may be written otherwise."""
+        """Follow a change of the catalog; return the unmarked types that are planned otherwise."""
         former, self._plans = self._plans, {name: self._plan(name) for name in self._plans}
         if not any(plan.lacking for plan in self._plans.values()):
             self._lacking_since_s = math.inf
@@ -143,6 +157,18 @@ def _differ(entity_type: str, former: _Plan, plan: _Plan) -> bool:
     return former.keys[:1] + former.values[:1] != firsts if is_own else former != plan
 
 
+def _spell(spelling: bytes, text: str, shape: Shape) -> bytes:
+    """A type can be set over HTTP, so its spelling may be that of another row's key."""
+    return spelling if is_spelling(spelling, text, shape) else write_key(text, shape)
+
+
+def _without_headers(document: str) -> tuple[str, Headers]:
+    try:
+        return without_headers(document)
+    except EventError as error:
+        raise LeftOutError(f"has broken headers ({error}): write the row again") from None
+
+
 def _convert(written: Shape, document: str, wanted: Shape) -> bytes:
     data = write_value(document, wanted)
     check_same_records(document, written, wanted)
@@ -151,11 +177,12 @@ def _convert(written: Shape, document: str, wanted: Shape) -> bytes:
 
 def _first_fit(
     part: Part, choices: Sequence[_Choice], write: Callable[[str, Shape], bytes], text: str
-) -> bytes:
+) -> tuple[bytes, bytes]:
+    """Return a schema's id as it is written, and the data that follows it."""
     errors = []
     for shape, prefix in choices:
         try:
-            return prefix + write(text, shape)
+            return prefix, write(text, shape)
         except EventError as error:
             errors.append(error)
     raise LeftOutError(
