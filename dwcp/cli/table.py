@@ -21,6 +21,7 @@ from dwcp.cli.output import (
     progress_console,
     report_silent,
 )
+from dwcp.cli.table_drop import drop
 from dwcp.client.http import NodeAccess, get_from_all
 from dwcp.client.shared_tables import change_table, check_may_read, left_out_rows, until_loaded
 from schemas.errors import NodeError
@@ -46,6 +47,7 @@ Examples:
   dwcp table add orders --region eu-west
   dwcp table list
   dwcp table remove orders --region eu-west
+  dwcp table drop orders --region eu-west
 """
 )
 def table() -> None:
@@ -208,6 +210,12 @@ def remove(topic: str, url: str, access: NodeAccess, *, dry_run: bool, as_json: 
         console.print(f"{topic} and {done['output']} stay, but the latter gets no more updates")
         console.print(f"the rows stay in the key-space {topic}, and other regions' still arrive")
         console.print("`dwcp table add` goes on where the table has stopped")
+        console.print(
+            f"`dwcp table drop {topic}` deletes the rows, once all regions have removed it"
+        )
+
+
+table.add_command(drop)
 
 
 def figure(value: float | None, form: str = ",") -> str | Text:

@@ -13,6 +13,8 @@ from schemas.errors import NodeError
 from streams.state.tables.overview import TableRow, TableState, obstacles
 
 POLL_S: Final = 0.25
+DROP_POLL_S: Final = 2.0  # each request is audited
+DROP_PATIENCE_S: Final = 120.0  # while all regions answer; emptying an output shows no progress
 PATIENCE_S: Final = 20.0  # with trouble and no progress; a rebalance or an election passes sooner
 
 
@@ -73,6 +75,23 @@ async def until_loaded(
             if row["state"] == TableState.REFUSED or now_s() > moved_s + PATIENCE_S:
                 return row
             await asyncio.sleep(POLL_S)
+
+
+async def until_dropped(
+    url: str, topic: str, access: NodeAccess, on_progress: Callable[[dict[str, Any]], None]
+) -> dict[str, Any]:
+    """Repeat a drop until it is finished or makes no progress; raises `NodeError`."""
+    moved_s, progress = now_s(), None
+    while True:
+        answer = await change_table(url, "/tables/drop", {"topic": topic}, access, is_dry_run=False)
+        left = [region["rows_left"] for region in answer["regions"]]
+        if left and left != progress:
+            moved_s, progress = now_s(), left
+        patience_s = DROP_PATIENCE_S if left else PATIENCE_S
+        if answer["is_dropped"] or now_s() > moved_s + patience_s:
+            return answer
+        on_progress(answer)
+        await asyncio.sleep(DROP_POLL_S)
 
 
 def _is_within(age_s: float | None, limit_s: float) -> bool:

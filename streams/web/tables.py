@@ -85,7 +85,7 @@ class _Handlers:
     async def add(self, call: Call[Query, api.NewTable]) -> api.TableAdded:
         options = call.body.model_dump(exclude_unset=True) | {"read_only": call.body.read_only}
         table, previous, has_input, warnings = await self._declaring.add(
-            _checked(call.body.topic), options, is_dry_run=call.is_dry_run
+            checked_topic(call.body.topic), options, is_dry_run=call.is_dry_run
         )
         answer: api.TableAdded = {
             "region": self._region,
@@ -103,7 +103,7 @@ class _Handlers:
         return answer
 
     async def remove(self, call: Call[Query, api.NamedTable]) -> api.TableRemoved:
-        topic = _checked(call.body.topic)
+        topic = checked_topic(call.body.topic)
         answer: api.TableRemoved = {
             "region": self._region,
             "topic": topic,
@@ -141,7 +141,8 @@ class _Handlers:
         return refusal
 
 
-def _checked(topic: str) -> str:
+def checked_topic(topic: str) -> str:
+    """Return a request's topic; raises `InvalidChangeError` unless it can be a table."""
     try:
         check_topic(topic)
     except TableError as error:

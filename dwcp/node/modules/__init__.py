@@ -75,6 +75,7 @@ def _with_state_and_links(node: Node, mirror: Mirror) -> list[Module]:
     from dwcp.node.modules.move import MoveModule
     from dwcp.node.modules.services import ServicesModule
     from dwcp.node.modules.state import StateModule
+    from dwcp.node.modules.table_drops import TableDropsModule
     from dwcp.node.modules.table_rules import TableRulesModule
     from dwcp.node.modules.tables import TablesModule
     from streams.erasure.io.ledger import Ledger
@@ -120,6 +121,7 @@ def _with_state_and_links(node: Node, mirror: Mirror) -> list[Module]:
         forecast,
         services,
         erasure,
+        TableDropsModule(node, tables.tables, links.exchange, services),
         mirroring,
         consensus,
         FailoversModule(node, running_mirror, erasures),

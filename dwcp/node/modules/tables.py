@@ -13,7 +13,9 @@ from streams.mirror.stranded.copied_offsets import CopiedOffsets
 from streams.monitoring.problems import Problem
 from streams.ownership.assignment import Member
 from streams.settings_keys import SettingPrefix
+from streams.state.tables.drops import Drop
 from streams.state.tables.io.choosing import Choices
+from streams.state.tables.io.clearing import follow_drops
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.replay_requests import ReplayServer
 from streams.state.tables.io.tables import Tables
@@ -54,6 +56,7 @@ class TablesModule(Module):
                 choices=Choices(node.settings),
             )
         )
+        follow_drops(self.tables.context)
         self._replays = ReplayServer(self.tables)
         state.followers.append(self.tables.follow_partitions)
 
@@ -106,6 +109,8 @@ class TablesModule(Module):
 
     def _key_space_refusal(self, key_space: str) -> str:
         config, residency = self._node.config, self._node.restrictions.residency
+        if not self.tables.context.drops.get(key_space, Drop()).is_done:
+            return f"its drop is not finished: run `dwcp table drop {key_space}` again"
         if key_space in residency.clear_text:
             return (
                 f"the key-space {key_space} is encrypted, but a table's rows are clear text: take "

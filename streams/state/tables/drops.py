@@ -145,10 +145,5 @@ class Successor(NamedTuple):
         return is_early and partition_in(current.stamp) != partition_in(lane)
 
 
-def unfinished_refusal(topic: str) -> str:
-    """Say why a table cannot start during its drop."""
-    return f"its drop is not finished: run `dwcp table drop {topic}` again"
-
-
 def _moment(time_ms: int) -> str:
     return f"{datetime.fromtimestamp(time_ms // 1_000 + 1, UTC):%Y-%m-%d %H:%M:%S} UTC"

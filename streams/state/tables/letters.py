@@ -41,6 +41,10 @@ class OpenLetters:
         """Return how many a table has, up to `LETTERS_MAX`."""
         return len(self._offsets.get(topic, ())) or int(topic in self._overflowed)
 
+    def names(self, topic: str) -> list[str]:
+        """Return the ids of those that are counted."""
+        return [*self._offsets.get(topic, ())]
+
     def add(self, name: str, offset: int) -> None:
         """Take the letter with an id."""
         topic = name.partition("/")[0]

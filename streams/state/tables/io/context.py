@@ -25,7 +25,7 @@ class TableContext:
     Attributes:
         topic_settings: Of the outputs.
         round_s: Time between the node's fetches.
-        key_space_refusal: Says why this node's file keeps a key-space from tables; else empty.
+        key_space_refusal: Says why our file or a drop keeps a key-space from tables; else empty.
         before_rows: Awaited with a topic before each round of its rows. They raise `DwcpError`.
         is_copy: Tells whether a mirror has filled a topic.
         copied_offsets: Returns where, for the topic with an id: `CopiedOffsets`.

@@ -19,6 +19,7 @@ from streams.state.tables.declarations import (
     Table,
 )
 from streams.state.tables.io.format_checks import FormatChecks
+from streams.state.tables.io.predecessor import early_refusal, former_rows_warning
 from streams.state.tables.io.preview import InputPreview, preview
 from streams.state.tables.io.reader import has_plain_rows
 from streams.state.tables.io.tables import Tables
@@ -70,6 +71,9 @@ class Declaring:
             seen = await self._preview(table, input_, has_envelope=has_envelope)
             if seen.has_events and table != previous and has_plain_rows(self._context, table.topic):
                 raise _refused(table, EVENTS_TEXT)
+            warnings = []
+            if previous is None and input_ is not None:
+                warnings = await self._follow_former(table, input_, options)
             if not is_dry_run:
                 await self._declare(table, has_envelope=has_envelope)
                 if "old_rows" in options:
@@ -77,7 +81,7 @@ class Declaring:
             elif refusal := await self._ask_owners(table.topic):
                 raise _refused(table, refusal)
         has_input = None if table.read_only else input_ is not None
-        return Added(table, previous, has_input, [*_warnings(table, seen)])
+        return Added(table, previous, has_input, [*warnings, *_warnings(table, seen)])
 
     async def remove(self, topic: str, *, is_dry_run: bool) -> bool:
         """Delete a declaration, and nothing else; tell whether there was one."""
@@ -133,6 +137,15 @@ class Declaring:
             if error.is_retryable:
                 raise
             raise _refused(table, str(error)) from error
+
+    async def _follow_former(
+        self, table: Table, input_: TopicDescription, options: Mapping[str, Any]
+    ) -> list[str]:
+        """Refuse a new table because of an earlier one of its name, or return warnings."""
+        has_chosen = options.get("old_rows", OldRows.ASK) != OldRows.ASK
+        if not has_chosen and (refusal := await early_refusal(self._context, table, input_)):
+            raise _refused(table, refusal)
+        return [*filter(None, [former_rows_warning(self._context, table.topic, input_)])]
 
     def _check_group(self) -> None:
         if not self._tables.has_joined:

@@ -5,13 +5,14 @@ import contextlib
 from collections.abc import Iterable
 from typing import Final
 
-from connectors.log import Log
+from connectors.log import Log, NewRecord
 from connectors.records import batches_until
 from streams.state.records.dead_letters import Place
 from streams.state.tables.letters import OpenLetters
 from streams.topics import DEADLETTER
 
 WATCH_S: Final = 2.0
+DISCARDED_AT_ONCE: Final = 1_000
 
 
 class LetterWatch:
@@ -45,6 +46,15 @@ class LetterWatch:
             letters.expire(start)
             await _read(log, letters, end)
             self._letters, self.is_known = letters, True
+
+    async def discard(self, log: Log, topic: str) -> None:
+        """Take all letters of a table out, as a replay does; raises `LogError`."""
+        await self.catch_up(log)
+        while self.count(topic):
+            names = self._letters.names(topic)[:DISCARDED_AT_ONCE]
+            if names:  # else the next reading finds those that were too many to count
+                await log.append(DEADLETTER, 0, [NewRecord(one.encode(), None) for one in names])
+            await self.catch_up(log)
 
 
 async def _read(log: Log, letters: OpenLetters, end: int) -> None:

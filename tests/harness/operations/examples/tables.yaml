@@ -22,3 +22,13 @@ POST /tables/remove:
   body: {topic: stock}
   parameters: {dry_run: true}
   shows: [removed]
+POST /tables/drop:
+  before:
+    - rows: east/dropped
+    - POST /tables: {topic: dropped}
+    - wait_s: 3
+    - POST /tables/remove: {topic: dropped}
+  body: {topic: dropped}
+  parameters: {dry_run: true}
+  shows: [is_dropped]
+GET /tables/remains?topic=orders: {shows: [partitions]}
