@@ -8,6 +8,7 @@ advances the vector like any other, and comes back as `Rejected`, for the dead l
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
+from itertools import filterfalse
 from typing import Final, Protocol
 
 import xxhash
@@ -29,6 +30,7 @@ from schemas.partitioning import key_space_of, partition_of
 from schemas.patching import patched_text
 from schemas.stamp_counts import SCRUB_COUNT, count_of
 from schemas.tokens import join_positions
+from streams.state.crdt.agenda import Agenda
 from streams.state.crdt.bases import Base, BaseKey, Bases
 from streams.state.crdt.collection import collect
 from streams.state.crdt.compression import Compressor
@@ -106,6 +108,7 @@ class PartitionState:
         listeners: Told the id of each entity that readers may see differently now.
         expiry: Of the entities that have a lifetime.
         compressor: Of those that are overdue.
+        agenda: Of the entities that may have garbage.
         overlay: What `shown` applies; set by the partition's owner.
         tracker: Applies all changes while our log has hidden records: `rules.unseen`.
     """
@@ -131,6 +134,7 @@ class PartitionState:
         self.listeners: list[Callable[[str], None]] = []
         self.expiry = Expiry(self.entities, self.heard_ms)
         self.compressor = Compressor(self.entities)
+        self.agenda = Agenda(self.entities, self.buckets)
         self.overlay: Amended | None = None
         self.tracker: Tracker | None = None
 
@@ -317,11 +321,12 @@ class PartitionState:
         return is_new
 
     def entity(self, entity_id: str) -> Entity:
-        """Return the entity, made empty if it is new."""
+        """Return an entity to write to, made empty if it is new."""
         entity = self.entities.get(entity_id)
         if entity is None:
             entity = self.entities[entity_id] = Entity(entity_id, bucket_of(entity_id))
             self.buckets[entity.bucket].append(entity)
+        self.agenda.add(entity)
         return entity
 
     def is_amended(self, entity: Entity) -> bool:
@@ -395,15 +400,17 @@ class PartitionState:
         """Drop the garbage of a bucket; see `horizon` and `streams.state.crdt.collection`."""
         horizon, vector = self.horizon(regions), self.vector
         is_switched = self.has_switched(regions)
+        due = self.agenda.due(bucket, horizon)
         collected = [
             collect(entity, self._horizon_of(entity, horizon), vector, is_switched=is_switched)
-            for entity in self.buckets[bucket]
+            for entity in due
             if not entity.is_compressed
             and (entity.document is None or entity.fields.may_have_garbage)
         ]
         if any(collected):
             self.dirty.add(bucket)
-            self.drop_empty(bucket)
+            self._drop_empty(bucket, due)
+        self.agenda.put_off(bucket, due, horizon)
 
     def _horizon_of(self, entity: Entity, horizon: int) -> int:
         """Keep the removals that hide an amendment whose origin was lost before it arrived."""
@@ -412,10 +419,13 @@ class PartitionState:
 
     def drop_empty(self, bucket: int) -> None:
         """Remove the empty entities of a bucket."""
-        for entity in self.buckets[bucket]:
-            if entity.is_empty:
-                del self.entities[entity.entity_id]
-        self.buckets[bucket] = [one for one in self.buckets[bucket] if not one.is_empty]
+        self._drop_empty(bucket, self.buckets[bucket])
+
+    def _drop_empty(self, bucket: int, candidates: Iterable[Entity]) -> None:
+        empty = {entity for entity in candidates if entity.is_empty}
+        for entity in empty:
+            del self.entities[entity.entity_id]
+        self.buckets[bucket] = [*filterfalse(empty.__contains__, self.buckets[bucket])]
 
     def account(self, entity: Entity, added: int, *, was_visible: bool) -> None:
         """Note that an entity's fields changed by `added` in the fingerprint."""

@@ -39,7 +39,9 @@ class GarbageSweep:
         """
         horizon = self._state.horizon(regions)
         self._overlay.forget_waiting(regions, horizon)
-        for entity in self._state.buckets[bucket]:
+        for entity in self._overlay.entities():
+            self._state.agenda.add(entity)
+        for entity in self._state.agenda.due(bucket, horizon):
             if entity.is_compressed and not self._is_sweep_due(entity, horizon):
                 continue
             if entity.fields.may_have_garbage:

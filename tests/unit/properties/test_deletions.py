@@ -1,18 +1,22 @@
 """Deletions are forgotten one day, and whatever comes later, regions that did so hold the same."""
 
 from random import Random
+from unittest import mock
 
 from hypothesis import given
 from hypothesis import strategies as st
 
 from schemas.changes import AGE_MS_MAX, FieldDelta, StateChange
 from schemas.clocks import pack_stamp
+from streams.state.crdt import agenda, partition
 from streams.state.crdt.outcomes import Position
-from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
+from streams.state.crdt.partition import BUCKET_COUNT, PartitionState, bucket_of
 from tests.harness.events import APPENDED_MS, batch, delete, patch, put
 from tests.harness.folding import orders
+from tests.harness.reviewed_regions import ENTITY, World
 from tests.harness.strategies import REGIONS
 
+DAY_S = 86_400
 Record = tuple[int, StateChange]  # append time
 
 
@@ -78,3 +82,42 @@ def test_a_deletion_is_forgotten_when_all_regions_were_heard_long_after_it() -> 
     state.apply(batch(), Position("iad", 0, later_ms))
     state.collect(bucket, ("ams", "iad"))
     assert "a" not in state.entities
+
+
+def test_collection_looks_only_at_what_is_written_or_due() -> None:
+    world = World("ams")
+    (ams,) = world
+    for day in range(10):
+        for number in range(50):
+            for document in ({"n": 1}, None):
+                ams.write({"entity": f"job-{day}-{number}", "document": document})
+            ams.write({"entity": f"vm-{day}-{number}", "document": {"n": 1}, "ttl_s": DAY_S})
+        world.wait(1)
+    ams.collect()
+    ams.write({"entity": "job-9-0", "document": {"n": 2}})
+    world.now_ms += DAY_S * 500
+    world.wait(4)
+
+    with mock.patch.object(partition, "collect", wraps=partition.collect) as collect:
+        ams.collect()
+
+    visited = {call.args[0].entity_id for call in collect.call_args_list}
+    assert visited == {f"job-0-{number}" for number in range(50)}
+    assert len(ams.state.entities) == sum(map(len, ams.state.buckets)) == 950
+    world.wait(15)
+    ams.collect()
+    assert [name for name in ams.state.entities if name.startswith("job")] == ["job-9-0"]
+
+
+def test_the_agenda_holds_a_renewed_entity_a_bounded_number_of_times() -> None:
+    world = World("ams")
+    (ams,) = world
+    for _ in range(3 * agenda.SPARE_ENTRIES):
+        ams.write({"document": None})
+        ams.settle()
+        ams.state.collect(bucket_of(ENTITY), ["ams"])
+
+    assert len(ams.state.agenda._pages[bucket_of(ENTITY)].later) <= agenda.SPARE_ENTRIES + 2
+    world.wait(15)
+    ams.collect()
+    assert not ams.state.entities
