@@ -23,13 +23,14 @@ from collections.abc import (
     Sequence,
 )
 from functools import partial
+from itertools import chain
 from typing import Any, ClassVar, Final, Self, TypeVar
 
 from aiokafka import TopicPartition, errors
 from aiokafka.producer.message_accumulator import BatchBuilder
 
 from connectors.acls import Acl, Authorizer
-from connectors.batches.opening import opened
+from connectors.batches.opening import in_turns, opened
 from connectors.cluster_identity import IDENTITY, ClusterIdentity, with_identity
 from connectors.kafka.admin import topics as admin
 from connectors.kafka.admin.access import Access, missing_access, named
@@ -367,7 +368,7 @@ class KafkaLog:
                         for result in results
                         if result.leader_epoch is not None
                     }
-                for ranges in opened(results):
+                for ranges in chain.from_iterable(map(opened, in_turns(results))):
                     for group in group_ranges(ranges, bytes_max):
                         yield group
                 for result in results:

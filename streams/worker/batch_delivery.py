@@ -7,9 +7,10 @@ change takes. So the fetches are our own, on the event loop, and the batches sta
 import asyncio
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Final, NamedTuple, Protocol
 
-from connectors.batches.opening import opened
+from connectors.batches.opening import in_turns, opened
 from connectors.batches.record_batch import read_header
 from connectors.errors import CorruptBatchError
 from connectors.kafka.log import KafkaLog
@@ -138,7 +139,7 @@ class DeliveryReader:
             self._pace.add_round(has_own_records=has_own)
         fetched_s = time.monotonic()
         deliveries = []
-        for result in results:
+        for result in chain.from_iterable(in_turns(results)):
             tp = result[:2]
             self.offsets[tp] = result.to_offset
             if result.error is not None:

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from connectors.batches.opening import TURN_BYTES
 from connectors.batches.record_batch import build_batch, scan_fetch, sealed
 from connectors.log import FetchedBatches, NewRecord, plain_headers
 from streams.topics import REPLICA, STATE, UNREADABLE
@@ -19,6 +20,13 @@ async def deliveries_of(data, offset=0, aborted=()):
     batches, end, _, error = scan_fetch(data, offset, aborted, is_for_producing=False)
     results = [FetchedBatches(STATE, 0, offset, end, end, batches)]
     results += [FetchedBatches(STATE, 0, end, end, end, [], error)] if error else []
+    reader, followed = reader_of(results, {(STATE, 0): offset})
+    assert followed.get_nowait() == offset
+    deliveries = await reader.read()
+    return deliveries, await followed.get() if error else reader.offsets[STATE, 0]
+
+
+def reader_of(results, offsets):
     followed = asyncio.Queue()
 
     async def read():
@@ -28,10 +36,8 @@ async def deliveries_of(data, offset=0, aborted=()):
         read=read, follow=lambda _, at: followed.put_nowait(at), unfollow_all=lambda: None
     )
     reader = DeliveryReader(SimpleNamespace(shared_reader=shared), FetchPace())
-    reader.seek({(STATE, 0): offset})
-    assert followed.get_nowait() == offset
-    deliveries = await reader.read()
-    return deliveries, await followed.get() if error else reader.offsets[STATE, 0]
+    reader.seek(offsets)
+    return reader, followed
 
 
 def stored(offset, count, value=b"v"):
@@ -85,6 +91,28 @@ async def test_undecodable_records_with_a_right_checksum_become_a_stand_in():
         [(0, ()), (1, ())],
         [(3, UNREADABLE)],
     ]
+
+
+async def test_partitions_with_a_backlog_take_turns_and_a_quiet_one_is_in_the_first():
+    def backlog(partition, offsets):
+        batches = [stored(offset, 1, bytes(TURN_BYTES // 2)) for offset in offsets]
+        return FetchedBatches(STATE, partition, offsets.start, offsets.stop + 1, 99, batches)
+
+    fetch = [backlog(0, range(3)), backlog(0, range(4, 11)), backlog(1, range(5))]
+    starts = {(STATE, partition): 0 for partition in range(3)}
+    reader, _ = reader_of([*fetch, backlog(2, range(1))], starts)
+
+    deliveries = await reader.read()
+
+    offsets = [[r.offset for part in one.portions() for r in part] for one in deliveries]
+    assert [(one.fetched.partition, one.gap_from) for one in deliveries] == [
+        *[(0, 0), (1, 0), (2, 0)],
+        *[(0, 2), (0, 3), (1, 2)],
+        *[(0, 5), (1, 4)],
+        (0, 7),
+    ]
+    assert offsets == [[0, 1], [0, 1], [0], [2], [4], [2, 3], [5, 6], [4], [7, 8, 9, 10]]
+    assert [*reader.offsets.values()] == [12, 6, 2]
 
 
 def test_an_event_has_one_topic_and_a_bounded_size():
