@@ -270,6 +270,7 @@ def _plan(options: dict[str, Any]) -> Any:
     from dwcp.demo.generator import generate  # noqa: PLC0415
     from dwcp.demo.run import DemoPlan  # noqa: PLC0415
     from dwcp.inputs.documents import read_jsonl  # noqa: PLC0415
+    from schemas.text.decoding import LINE_CHARS_MAX  # noqa: PLC0415
 
     path, count = options["path"], options["events"]
     total = count
@@ -279,9 +280,10 @@ def _plan(options: dict[str, Any]) -> Any:
         items: Any = generate(kind, total, options["regions"], seed)
         name = f"generated {kind}, seed {seed}"
     else:
-        items, name = itertools.islice(read_jsonl(path), count), path
+        items, name = itertools.islice(read_jsonl(path, LINE_CHARS_MAX), count), path
         if path != "-":
-            lines = sum(1 for _ in itertools.islice(read_jsonl(path), count))  # and checks them
+            checked = itertools.islice(read_jsonl(path, LINE_CHARS_MAX), count)
+            lines = sum(1 for _ in checked)
             if not lines:
                 raise ConfigError("--input", path, "the file holds no changes")
             total = lines

@@ -345,7 +345,11 @@ _PLACES: Final = {
     ),
     "file.document_line_chars": (
         "schemas.text.decoding:LINE_CHARS_MAX",
-        "line of documents, of which a file may have any number",
+        "line of the demo's documents, of which a file may have any number",
+    ),
+    "file.dump_line_bytes": (
+        "connectors.json_lines:LINE_BYTES_MAX",
+        "line of a dump, which is one entity; it has a set's members twice",
     ),
     "file.blank_chars": (
         "dwcp.inputs.documents:BLANK_CHARS_MAX",

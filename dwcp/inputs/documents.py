@@ -18,6 +18,7 @@ from typing import Any, NoReturn
 
 import xxhash
 
+from connectors.json_lines import LINE_BYTES_MAX
 from dwcp.inputs.files import open_unpacked
 from schemas.changes import DEPTH_MAX, WrittenDocument
 from schemas.errors import ConfigError, InvalidChangeError
@@ -69,11 +70,14 @@ class EntityDocument:
     """The line's `ttl_s` is null. Without that key, the entity keeps its lifetime."""
 
 
-def read_jsonl(source: str | os.PathLike[str] | Iterable[str]) -> Iterator[EntityDocument]:
+def read_jsonl(
+    source: str | os.PathLike[str] | Iterable[str], chars_max: int = LINE_BYTES_MAX
+) -> Iterator[EntityDocument]:
     """Read changes line by line, in the order of the source, holding one line at a time.
 
     Args:
         source: A path (plain or gzip), `-` for standard input, or lines.
+        chars_max: Of a line in a file; by default all that a dump can print.
 
     Yields:
         One change a line.
@@ -82,7 +86,11 @@ def read_jsonl(source: str | os.PathLike[str] | Iterable[str]) -> Iterator[Entit
         ConfigError: The path cannot be read.
         InvalidChangeError: A line is no change; says which line, which field and the remedy.
     """
-    lines = _file_lines(os.fspath(source)) if isinstance(source, str | os.PathLike) else source
+    lines = (
+        _file_lines(os.fspath(source), chars_max)
+        if isinstance(source, str | os.PathLike)
+        else source
+    )
     blank_chars = 0
     for line_number, line in enumerate(lines, 1):
         if line and not line.isspace():
@@ -133,10 +141,10 @@ def spread(
             raise InvalidChangeError("region", item.region, remedy)
 
 
-def _file_lines(path: str) -> Iterator[str]:
+def _file_lines(path: str, chars_max: int) -> Iterator[str]:
     try:
         with open_unpacked(path) as stream:
-            yield from decode_lines(stream)
+            yield from decode_lines(stream, chars_max)
     except TextError as error:
         raise InvalidChangeError("input", path, str(error)) from error
     except OSError as error:

@@ -92,6 +92,18 @@ async def test_a_restore_undoes_later_writes_of_any_region(has_snapshot, is_old)
     assert await region.dump() == dump
 
 
+async def test_a_large_set_is_restored_in_few_changes():
+    members = [f"{number:0500}" for number in range(1_000)]
+    dump = await (await Dumped.holding("eu", {"insert": {"/ids": members}})).dump()
+    target = await Dumped.holding("us")
+
+    await target.load(dump)
+
+    assert await target.dump() == dump
+    (stored,) = target.manager.view.store.entities()
+    assert len({slot[1:3] for slot in stored.fields["/ids", "members"].slots.values()}) == 4
+
+
 async def test_a_restore_ends_the_counters_and_sets_that_the_dump_lacks():
     region = await Dumped.holding("eu", {"patch": {"/tags": "none"}})
     dump = await region.dump()

@@ -14,6 +14,7 @@ import pytest
 from dwcp.demo.generator import Kind, generate
 from dwcp.inputs.documents import ENTITY_BYTES_MAX, EntityDocument, read_jsonl
 from schemas.errors import ConfigError, InvalidChangeError
+from schemas.text.decoding import LINE_CHARS_MAX
 from schemas.written_changes import CHANGE_FIELDS
 
 REGIONS = ("ams", "iad", "sin")
@@ -163,6 +164,12 @@ def test_bytes_that_are_not_utf8_are_refused_with_their_line(tmp_path: Path) -> 
 
     with pytest.raises(InvalidChangeError, match="line 2: not UTF-8"):
         list(read_jsonl(path))
+
+
+def test_a_dump_may_have_a_line_beyond_the_limit_of_other_files(tmp_path: Path) -> None:
+    (path := tmp_path / "dump.jsonl").write_text(line(document=None) + " " * LINE_CHARS_MAX)
+
+    assert [one.entity for one in read_jsonl(path)] == ["vm-1"]
 
 
 def test_a_broken_gzip_file_is_refused(tmp_path: Path) -> None:

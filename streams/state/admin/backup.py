@@ -153,6 +153,21 @@ def replacing_writes(field: TypedField) -> Iterator[dict[str, Any]]:
         yield {"patch": {path: []}}
         if not value:  # only a discard can create an empty set
             yield {"discard": {path: [None]}}
-        yield from ({"insert": {path: [member]}} for member in value)
+        yield from ({"insert": {path: members}} for members in _in_patches(path, value))
     else:
         yield from ({"concurrent": {path: sibling}} for sibling in value)
+
+
+def _in_patches(path: str, members: list[Any]) -> Iterator[list[Any]]:
+    """Divide a set into inserts of about `PATCH_BYTES`. Each member repeats the path there."""
+    portion: list[Any] = []
+    room_bytes = PATCH_BYTES
+    for member in members:
+        size_bytes = len((path + dump_text(member)).encode())
+        if portion and size_bytes > room_bytes:
+            yield portion
+            portion, room_bytes = [], PATCH_BYTES
+        portion.append(member)
+        room_bytes -= size_bytes
+    if portion:
+        yield portion
