@@ -15,14 +15,18 @@ from schemas.errors import RecordTooLargeError
 from schemas.levels import LOWEST_LEVEL
 from schemas.partitioning import partition_of
 from streams import topics
-from streams.state.crdt.partition import bucket_of
+from streams.state.crdt import entity_records
+from streams.state.crdt.documents import compact_texts
+from streams.state.crdt.partition import PartitionState, bucket_of
 from streams.state.repair import carriers, comparing, giver, taker
+from streams.state.snapshots.format import SnapshotReader
 from streams.state.snapshots.pieces import is_piece
 from streams.web.server import forwarding
 from tests.harness.events import event
 from tests.harness.reviewed_regions import avro_change
 from tests.harness.simulated.aged import Aged
 from tests.harness.simulated.topology import enter, simulated
+from tests.harness.stepped_sites import switched_sites
 from tests.harness.waiting import pause_s
 from tests.harness.web_node import one_region, put
 from transport.session import control, inbound
@@ -99,6 +103,33 @@ async def test_a_partition_outlives_its_log_whatever_the_size_of_an_entity():
     everyone = sorted(members(1) + members(2) + members(3))
     assert world.documents("a") == {"small": {"n": 1}, FLEET: {"ids": everyone}}
     assert in_pieces(region) == [0]
+
+
+async def test_a_large_set_is_stored_in_steps_as_it_was_at_first_and_loaded_in_steps(monkeypatch):
+    def encode(values):
+        has_begun.set()
+        return compact_texts(values)
+
+    has_begun = asyncio.Event()
+    monkeypatch.setattr(entity_records, "STEP_SLOTS", 10)
+    async with switched_sites() as (ams, _):
+        await ams.produce({"insert": {"/ids": members(1)}}, FLEET)
+        await ams.settle()
+        with patch.object(entity_records, "compact_texts", side_effect=encode) as encoded:
+            storing = asyncio.ensure_future(ams.partition.snapshot())
+            await asyncio.wait_for(has_begun.wait(), 60)
+            await ams.produce({"discard": {"/ids": members(1)[-1:]}}, FLEET)
+            await ams.fold()
+            assert encoded.call_count < 100
+            await storing
+        reader = SnapshotReader(state := PartitionState(0, 1))
+        for record in ams.stored(topics.SNAPSHOTS):
+            reader.feed(record.key, record.value)
+
+        assert len(counts := [*reader.steps()]) > 100
+        assert sum(counts) == 1
+        assert state.entities[FLEET].materialise() == {"ids": sorted(members(1))}
+        assert (await ams.restart()).shown(FLEET) == {"ids": sorted(members(1)[:-1])}
 
 
 @pytest.mark.parametrize("written_count", [1, 5, 10])

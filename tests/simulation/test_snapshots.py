@@ -57,7 +57,7 @@ async def test_buckets_share_a_transaction_unless_they_are_slow_to_encode(
     owned = manager.get(1)
     owned.state.dirty.intersection_update(sorted(owned.state.dirty)[:20])
     owned._core.writer.append = AsyncMock(wraps=owned._core.writer.append)
-    monkeypatch.setattr(store, "encode_bucket", lambda *_, **__: [bytes(20_000)])
+    monkeypatch.setattr(store, "encode_chunks", lambda _: [bytes(20_000)])
     clock = SimpleNamespace(thread_time=itertools.count(step=encoding_s).__next__)
     monkeypatch.setattr(store, "time", clock, raising=False)
 

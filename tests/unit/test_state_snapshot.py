@@ -19,7 +19,7 @@ from streams.state.snapshots.format import (
     chunk_numbers,
     encode_bucket,
     encode_manifest,
-    load_chunk,
+    loading_chunk,
     take_dirty,
 )
 from tests.harness.events import APPENDED_MS, delete, event, patch, put
@@ -114,7 +114,7 @@ def test_packed_entities_frozen_long_ago_still_load():
     state = PartitionState(0, 1)
     golden = Path(__file__).parent / "formats" / "golden" / "SnapshotBucket.4.hex"
 
-    load_chunk(state, decode_event(bytes.fromhex(golden.read_text()))[1])
+    list(loading_chunk(state, decode_event(bytes.fromhex(golden.read_text()))[1]))
 
     entity = state.entities["vm-17"]
     assert (entity.version, entity.places) == (Version(7 << 16, "ams", 8, 1), (5, 6))

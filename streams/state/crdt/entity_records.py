@@ -1,6 +1,7 @@
 """Entities as records of a snapshot, and back. Pure."""
 
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
 from typing import Any, Final
 
 from schemas.ids import Version
@@ -20,10 +21,21 @@ _TYPES: Final[Mapping[str, type[Field]]] = {
     **{kind.name: kind for kind in (Value, Retired)},
 }
 _NEVER: Final = Version(-1, "", -1, -1)
+STEP_SLOTS: Final = 2_000  # that are stored or loaded in a turn of the event loop
+
+Steps = Iterator[None]
+"""Work that gets on a little with each item, so that its caller can do other things in between."""
+_Slots = Mapping[SlotKey, tuple[Any, int, int, int]]
 
 
-def entity_record(entity: Entity, vector: Mapping[str, int]) -> Record:
-    """Return an entity as `SnapshotEntity`; `vector` is that of its partition."""
+def entity_record(
+    entity: Entity, vector: Mapping[str, int], later: list[Steps] | None = None
+) -> Record:
+    """Return an entity as `SnapshotEntity`; `vector` is that of its partition.
+
+    With `later`, a large set stays empty until the steps that are added there have been taken. It
+    then has the members of now, whatever was written since.
+    """
     stamp, region, offset, index = entity.version or _NEVER
     named = entity.type_version
     registers, merged = [], []
@@ -32,7 +44,7 @@ def entity_record(entity: Entity, vector: Mapping[str, int]) -> Record:
             written = {"path": path, "removed": field.is_removed, "value": field.value}
             registers.append(written | _version_record(field.version))
         else:
-            merged.append(_typed_record(path, field, vector))
+            merged.append(_typed_record(path, field, vector, later))
             if type(field) is Lifetime:  # the last renewal may have left no other trace
                 merged[-1]["version"] = _version_record(entity.newest or field.version)
     return {
@@ -51,11 +63,16 @@ def entity_record(entity: Entity, vector: Mapping[str, int]) -> Record:
     }
 
 
-def _typed_record(path: str, field: Field, vector: Mapping[str, int]) -> Record:
+def _typed_record(
+    path: str, field: Field, vector: Mapping[str, int], later: list[Steps] | None
+) -> Record:
     slots: list[Record] = []
     kills = []
     if isinstance(field, CausalField):
-        slots = _slot_records(field.slots)
+        if later is not None and len(field.slots) > STEP_SLOTS:
+            later.append(_adding_records(slots, dict(field.slots)))
+        else:
+            slots = _slot_records(field.slots)
         for (member, region), offset in field.removals_beyond(vector):
             kills.append({"member": member, "region": region, "offset": offset})
     elif not field.is_removed or field.is_void:  # one slot for its value, or none for a removal
@@ -64,7 +81,14 @@ def _typed_record(path: str, field: Field, vector: Mapping[str, int]) -> Record:
     return {"path": path, "type": field.name, "version": version, "slots": slots, "kills": kills}
 
 
-def _slot_records(slots: Mapping[SlotKey, tuple[Any, int, int, int]]) -> list[Record]:
+def _adding_records(records: list[Record], slots: _Slots) -> Steps:
+    items = iter(slots.items())
+    while portion := dict(islice(items, STEP_SLOTS)):
+        records += _slot_records(portion)
+        yield
+
+
+def _slot_records(slots: _Slots) -> list[Record]:
     """A large set spends its time here, so this makes no call of ours for each member."""
     texts = compact_texts([slot[0] for slot in slots.values()])
     return [
@@ -113,6 +137,12 @@ def vector_of(records: Iterable[Record]) -> dict[str, int]:
 
 def load_entity(state: PartitionState, record: Record) -> None:
     """Load an entity; if two old chunks contain it, the greater versions win."""
+    for _ in loading_entity(state, record):
+        pass
+
+
+def loading_entity(state: PartitionState, record: Record) -> Steps:
+    """As `load_entity`. Nobody may use the state before the last step; a small entity has none."""
     if record["hybrid_timestamp"] < 0 and not record["fields"] and not record["merged"]:
         return  # others have forgotten it
     entity = state.entity(record["entity_id"])
@@ -128,20 +158,24 @@ def load_entity(state: PartitionState, record: Record) -> None:
     if not newest is named is version:
         entity.note("", newest)
         entity.note(entity_type, named)
-    for field, written in registers:
+    for count, (field, written) in enumerate(registers, 1):
         operation = "remove" if field["removed"] else "set"
         delta: Any = {"path": field["path"], "operation": operation, "value": field["value"]}
         write = Write(entity.entity_id, written, {}, {})
         rules1.apply_delta(entity.own_fields(), delta, write, entity.version)
-    for merged, written in typed:
-        _load_typed(entity, merged, written)
+        if count % STEP_SLOTS == 0:
+            yield
+    for count, (merged, written) in enumerate(typed, 1):
+        yield from _loading_typed(entity, merged, written)
+        if count % STEP_SLOTS == 0:
+            yield
     entity.bases = (_bases(record) or None) if record["bases"] else None
     if record["places"]:
         entity.places = record["places"]
     state.account(entity, entity.fingerprint - before, was_visible=was_visible)
 
 
-def _load_typed(entity: Entity, record: Record, version: Version) -> None:
+def _loading_typed(entity: Entity, record: Record, version: Version) -> Steps:
     path, slots, kind = record["path"], record["slots"], _TYPES[record["type"]]
     fields = entity.own_fields()
     fields.pop((path, kind.name), None)
@@ -153,10 +187,12 @@ def _load_typed(entity: Entity, record: Record, version: Version) -> None:
         field.value = parse_value(slots[0]["value"]) if slots else None
         field.hash = field.rehashed(entity.entity_id, path)
         return
-    for slot in slots:
+    for count, slot in enumerate(slots, 1):
         key, value = (slot["member"], shared(slot["region"])), parse_value(slot["value"])
         write = Write(entity.entity_id, Version(0, key[1], slot["offset"], slot["index"]), {}, {})
         field.fill(key, tuple(value) if isinstance(value, list) else value, write, path)
+        if count % STEP_SLOTS == 0:
+            yield
     if kills := record["kills"]:
         field.set_removals(((one["member"], one["region"]), one["offset"]) for one in kills)
 

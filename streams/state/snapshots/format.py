@@ -41,7 +41,13 @@ from connectors.log import Headers
 from schemas.registry import Record, decode_event, encode_event
 from streams.state.crdt.coverage import Coverage
 from streams.state.crdt.entity import Entity
-from streams.state.crdt.entity_records import entity_record, load_entity, positions, vector_of
+from streams.state.crdt.entity_records import (
+    Steps,
+    entity_record,
+    loading_entity,
+    positions,
+    vector_of,
+)
 from streams.state.crdt.field_types import CausalField
 from streams.state.crdt.outcomes import UnseenBeyond
 from streams.state.crdt.packing import pack_plain, unpack_plain
@@ -138,18 +144,30 @@ def encode_bucket(state: PartitionState, bucket: int, *, is_stored: bool = False
         bucket: Its number.
         is_stored: It is for our own topic, not for a peer, which computes all hashes itself.
     """
+    return encode_chunks(chunk_records(state, bucket, is_stored=is_stored))
+
+
+def encode_chunks(records: Iterable[Record]) -> list[bytes]:
+    """Encode complete `chunk_records`."""
+    return [encode_event("SnapshotBucket", record) for record in records]
+
+
+def chunk_records(
+    state: PartitionState, bucket: int, *, is_stored: bool, later: list[Steps] | None = None
+) -> list[Record]:
+    """Return what `encode_bucket` encodes; see `entity_record` for `later`."""
     chunks = in_chunks(entity.unpacked() for entity in state.buckets[bucket])
     vector = state.bucket_vector(bucket)
     switches = positions(state.switches)
     common = {"vector": positions(vector), "chunk_count": len(chunks), "switches": switches}
     if (coverage := state.coverage(bucket)).key_spaces:
         common["parts"] = _part_records(coverage)
-    values = []
+    records = []
     for number, entities in enumerate(chunks):
         plain, others = pack_plain(entities) if is_stored and switches else ([], entities)
-        content = {"plain": plain, "entities": [entity_record(one, vector) for one in others]}
-        values.append(encode_event("SnapshotBucket", {"chunk": number, **content, **common}))
-    return values
+        content = [entity_record(one, vector, later) for one in others]
+        records.append({"chunk": number, "plain": plain, "entities": content, **common})
+    return records
 
 
 def _part_records(coverage: Coverage) -> list[Record]:
@@ -188,15 +206,17 @@ def entity_bytes(entity: Entity) -> int:
     return size_bytes
 
 
-def load_chunk(state: PartitionState, chunk: Record) -> int:
-    """Load the entities of a decoded chunk, and return their number."""
-    count = len(chunk["entities"])
+def loading_chunk(state: PartitionState, chunk: Record) -> Steps:
+    """Load the entities of a decoded chunk; only a large one takes steps."""
     for record in chunk["entities"]:
-        load_entity(state, record)
+        yield from loading_entity(state, record)
     for record in chunk.get("plain", ()):
         state.load_plain(*unpack_plain(record, Entity))
-        count += len(record["entity_ids"])
-    return count
+
+
+def _entity_count(chunk: Record) -> int:
+    plain = chunk.get("plain", ())
+    return len(chunk["entities"]) + sum(len(record["entity_ids"]) for record in plain)
 
 
 def chunk_numbers(standing: AbstractSet[int], count: int) -> list[int]:
@@ -293,7 +313,7 @@ class SnapshotReader:
         return sum(self.steps())
 
     def steps(self) -> Iterator[int]:
-        """Load everything, a bucket a step, and yield how many entities it held.
+        """Load everything, at most a bucket a step, and yield how many entities each has added.
 
         Without a manifest nothing is loaded: the first snapshot was never completed.
         """
@@ -306,7 +326,11 @@ class SnapshotReader:
         self.previews.forget(replaced)
         for bucket in sorted({bucket for bucket, _ in self._chunks}):
             chunks = [decode_event(value)[1] for value in self._take_chunks(bucket)]
-            yield self._load(bucket, _newest_whole(chunks), replaced)
+            chunks = _newest_whole(chunks)
+            for chunk in chunks:
+                yield from (0 for _ in loading_chunk(self._state, chunk))
+            self._finish_bucket(bucket, chunks, replaced)
+            yield sum(map(_entity_count, chunks))
 
     def _take_chunks(self, bucket: int) -> Iterator[bytes]:
         """Yield a bucket's encoded chunks, but none of which a piece is missing."""
@@ -320,8 +344,7 @@ class SnapshotReader:
             if (whole := pieces.add(value)) is not None:
                 yield whole
 
-    def _load(self, bucket: int, chunks: list[Record], replaced: list[str]) -> int:
-        entity_count = sum(load_chunk(self._state, chunk) for chunk in chunks)
+    def _finish_bucket(self, bucket: int, chunks: list[Record], replaced: list[str]) -> None:
         self._state.compress()
         self._state.dirty.discard(bucket)
         for region, offset in vector_of(chunks[0].get("switches", ()) if chunks else ()).items():
@@ -333,7 +356,6 @@ class SnapshotReader:
         if coverage != stored:
             self._state.dirty.add(bucket)  # the next snapshot says what is true of the new logs
         self._state.cover(bucket, coverage)
-        return entity_count
 
 
 def _newest_whole(chunks: list[Record]) -> list[Record]:
