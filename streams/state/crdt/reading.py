@@ -138,9 +138,7 @@ def build_on(value: Any, by_type: ByType) -> Any:
         if Excluded.name in by_type:
             texts -= by_type[Excluded.name].texts()
         members: Members = by_type[Members.name]
-        added = members.texts()
-        added |= texts  # a union would copy the large one
-        return sorted_members(added)
+        return sorted_members(members.texts_with(texts))
     if Sum.name in by_type and (is_empty or type(value) in (int, float)):
         return json_number(exact_sum(0 if is_empty else value, by_type[Sum.name].read()))
     return value

@@ -23,6 +23,7 @@ import json
 import math
 from collections.abc import Collection, Iterator, Mapping
 from decimal import Context, Decimal
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from schemas.changes import FieldDelta
@@ -289,6 +290,12 @@ class Members(Contributions):
     def texts(self) -> set[str]:
         """Return the members as JSON text."""
         return {member for member, _ in self.slots if member}
+
+    def texts_with(self, others: Collection[str]) -> Collection[str]:
+        """Return `texts` and others, once each. In this order they sort faster than in a set's."""
+        own = [member for member, _ in self.slots if member]
+        may_repeat = bool(others) or len(self.regions) > 1
+        return dict.fromkeys(chain(own, others)) if may_repeat else own
 
     def read(self) -> list[Any]:
         """Return the members in the order of their JSON text."""

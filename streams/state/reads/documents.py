@@ -10,6 +10,7 @@ from schemas.lifetimes import TTL, split_lifetime
 from schemas.patching import plain_value
 from schemas.stamp_counts import count_of
 from streams.state.admin.backup import typed_fields
+from streams.state.crdt.documents import compact_text
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import CausalField
 from streams.state.crdt.partition import PartitionState
@@ -48,7 +49,10 @@ def document_json(entity: Entity, view: StateView) -> str:
 
 
 def _document_json(entity: Entity, view: StateView) -> str:
-    return json.dumps(view.document(entity), ensure_ascii=False, separators=(",", ":"))
+    document = view.document(entity)
+    if entity.entity_type in view.merges:  # its function may return what orjson would change
+        return json.dumps(document, ensure_ascii=False, separators=(",", ":"))
+    return compact_text(document)
 
 
 def _types_json(entity: Entity) -> str:
