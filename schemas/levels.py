@@ -48,6 +48,7 @@ LARGE_TRANSFERS: Final = Feature("sending entities in pieces", 3, Readers.NODE)
 TRIMMED_STATE: Final = Feature("deleting old changes", 3, Readers.REGION)
 TABLE_OPTIONS: Final = Feature("a table's formats, headers and layout", 3, Readers.REGION)
 ROW_MARKS: Final = Feature("a row's headers, and its key's spelling", 3, Readers.FEDERATION)
+TABLE_DROP: Final = Feature("dropping a table", 3, Readers.FEDERATION)
 FEATURES: Final = (
     DETOUR_WAIT,
     SERVICE_CREDENTIALS,
@@ -55,5 +56,6 @@ FEATURES: Final = (
     LARGE_TRANSFERS,
     TRIMMED_STATE,
     TABLE_OPTIONS,
+    TABLE_DROP,
     ROW_MARKS,
 )

@@ -92,7 +92,7 @@ class TableAdded(TableOptions):
 
 
 class TableRemoved(TypedDict):
-    """`removed` says whether the table was declared. Its rows and its output stay."""
+    """`removed` says whether the table was declared. Its rows stay until `POST /tables/drop`."""
 
     region: str
     topic: str

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from connectors.timing import now_s, wall_ms
 from schemas.errors import DwcpError, NotYetError, TableError
-from schemas.levels import Feature, Readers
+from schemas.levels import TABLE_DROP
 from streams.links.io.queries import Json, Queries
 from streams.links.query_kind import QueryKind, Reveals
 from streams.monitoring.problems import name_partitions
@@ -29,7 +29,6 @@ from streams.state.tables.io.tables import Tables
 from streams.state.tables.remains import NodeRemains, RegionRemains, Remains
 
 QUERY: Final = QueryKind("table-drop", Reveals.NOTHING_RESTRICTED)
-TABLE_DROP: Final = Feature("dropping a table", 3, Readers.FEDERATION)
 REPLY_S: Final = 15.0
 STEP_S: Final = 10.0  # for each wait; all three are shorter than a command's patience
 POLL_S: Final = 0.5
