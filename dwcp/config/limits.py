@@ -190,6 +190,10 @@ _PLACES: Final = {
         "transport.aio.wire:UNSENT_BYTES_MAX",
         "send queue of a control connection; then it is closed",
     ),
+    "record.table_schemas": (
+        "streams.state.tables.shapes:SHAPES_MAX",
+        "schemas of a table's keys, or of its values; a record with another is dead-lettered",
+    ),
     "erasure.requests": (
         "streams.erasure.io.eraser:REQUESTS_MAX",
         "kept erasures; confirmed ones make room, and if there are none, more are refused",
