@@ -164,3 +164,12 @@ func TestALockIsReleasedEvenIfTheContextOfUnlockHasEnded(t *testing.T) {
 	}
 	equal(t, strings.Contains(strings.Join(requests(), ""), `"expected":7`), true)
 }
+
+func TestAQueryWithoutOnChangeIsRefused(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	err := (&Client{URL: "http://127.0.0.1:1"}).FollowQuery(ctx, &LiveQuery{})
+	if err == nil || !strings.Contains(err.Error(), "OnChange is nil") {
+		t.Fatal(err)
+	}
+}

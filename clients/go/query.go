@@ -137,6 +137,9 @@ func (c *Client) FollowWithUnheard(ctx context.Context, filter Filter, onChange 
 
 // FollowQuery is [Client.Follow] for a query that can be asked [LiveQuery.IsCurrent].
 func (c *Client) FollowQuery(ctx context.Context, live *LiveQuery) error {
+	if live.OnChange == nil {
+		return errors.New("dwcp: LiveQuery.OnChange is nil: give the function that gets the table")
+	}
 	if _, err := live.Filter.values(); err != nil {
 		return err
 	}
