@@ -41,6 +41,6 @@ async def _tombstones(log: Log, output: str, number: int) -> list[NewRecord]:
         width = len(dict(record.headers)[VERSION_HEADER])  # it tells the output's layout
         next_version = (VERSION_HEADER, b"%0*d" % (width, version + 1))
         by_key[record.key] = NewRecord(
-            record.key, None, (next_version, row_header(entity_id, None))
+            record.key, None, (next_version, row_header(entity_id))
         )
     return [*by_key.values()]
