@@ -7,6 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
+from connectors.log import NewRecord
 from schemas.levels import LOWEST_LEVEL
 from streams.state.tables.io import clearing
 from streams.state.writes import deciding
@@ -153,6 +154,36 @@ async def test_new_snapshots_load_in_every_region():
             await run(site, "add orders --envelope debezium")
         for site in (east, west):
             await site.shows({"east": {"n": 2}, "west": {"n": 2}})
+
+
+@SLOW
+async def test_a_drop_frees_the_key_format_and_leaves_tombstones_that_spring_can_read():
+    async with started("east") as (east,):
+        key, key_type = (17).to_bytes(8), ("__Key_TypeId__", b"shop.Id")
+        east.cluster.append(TOPIC, 0, NewRecord(key, b"{}", (key_type,)))
+        await run(east, "add orders --key-format bytes")
+        await run(east, "remove orders")
+        await refusal(east, "add orders --key-format long")
+        await run(east, "drop orders --yes")
+        row, tombstone = east.records()
+        assert (tombstone.key, tombstone.value) == (row.key, None)
+        assert key_type in tombstone.headers
+
+        await run(east, "add orders --key-format long")
+        assert {one for one in await ids(east) if one.startswith(TOPIC)} == {"orders/17"}
+        assert east.rows() == {key.decode(): {}}
+
+
+@SLOW
+async def test_a_region_without_the_drops_setting_learns_it_from_a_tombstone():
+    async with started("east", "west") as (east, west):
+        east.produce("a", {"n": 1})
+        await share([east], {"a": {"n": 1}})
+        await run(east, "drop orders --yes")
+        west.region.node.module("tables").tables.context.drops.clear()
+        west.produce("a", {"n": 2}, age_ms=HOUR_MS)
+        added = await run(west, "add orders", exit_code=1)
+        assert "cannot be ordered" in added["status"]["troubles"][0]
 
 
 async def test_add_says_that_a_new_topic_keeps_the_rows_and_remove_names_the_drop():

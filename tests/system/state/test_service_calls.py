@@ -380,6 +380,9 @@ def calls_of_services(silent_address):
         (400, "/links/probe", {"peer": ["mars"]}),
         (200, "/baselines", {}),
         (200, "/baselines", {"id": "api", "data": "power on"}),
+        (409, "/tables/drop", {"topic": "api-dropped"}),
+        (200, "/state", {"entity": "api-dropped/key", "document": None}),
+        (200, "/tables/drop", {"topic": "api-dropped"}),
         (200, "/federation/join", {"region": "north", "addresses": [silent_address]}),
         (
             503,

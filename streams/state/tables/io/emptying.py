@@ -11,6 +11,7 @@ from streams.state.merged.records import VERSION_HEADER, version_of
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.format import MergedNote
 from streams.state.snapshots.store import TABLE_OUTPUT_NOTE
+from streams.state.tables.marks import KEY_HEADERS
 from streams.state.tables.rows import entity_id_in, row_header
 from streams.topics import TABLES
 
@@ -40,7 +41,7 @@ async def _tombstones(log: Log, output: str, number: int) -> list[NewRecord]:
             continue
         width = len(dict(record.headers)[VERSION_HEADER])  # it tells the output's layout
         next_version = (VERSION_HEADER, b"%0*d" % (width, version + 1))
-        by_key[record.key] = NewRecord(
-            record.key, None, (next_version, row_header(entity_id))
-        )
+        key_headers = (one for one in record.headers if one[0] in KEY_HEADERS)
+        headers = (next_version, row_header(entity_id), *key_headers)
+        by_key[record.key] = NewRecord(record.key, None, headers)
     return [*by_key.values()]
