@@ -7,7 +7,7 @@ advances the vector like any other, and comes back as `Rejected`, for the dead l
 
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from itertools import filterfalse
 from typing import Final, Protocol
 
@@ -110,6 +110,7 @@ class PartitionState:
         compressor: Of those that are overdue.
         agenda: Of the entities that may have garbage.
         overlay: What `shown` applies; set by the partition's owner.
+        keeps_tombstones: Tells whether those of a key-space have to outlast a `horizon`.
         tracker: Applies all changes while our log has hidden records: `rules.unseen`.
     """
 
@@ -137,6 +138,7 @@ class PartitionState:
         self.agenda = Agenda(self.entities, self.buckets)
         self.overlay: Amended | None = None
         self.tracker: Tracker | None = None
+        self.keeps_tombstones: Callable[[PartitionState, int, str], bool] = lambda *_: False
 
     def apply(
         self, event: bytes | None, position: Position, reviewer: Reviewer | None = None
@@ -401,11 +403,13 @@ class PartitionState:
         horizon, vector = self.horizon(regions), self.vector
         is_switched = self.has_switched(regions)
         due = self.agenda.due(bucket, horizon)
+        is_kept = cache(partial(self.keeps_tombstones, self, horizon))
         collected = [
             collect(entity, self._horizon_of(entity, horizon), vector, is_switched=is_switched)
             for entity in due
             if not entity.is_compressed
             and (entity.document is None or entity.fields.may_have_garbage)
+            and not (entity.is_deleted_before(horizon) and is_kept(key_space_of(entity.entity_id)))
         ]
         if any(collected):
             self.dirty.add(bucket)

@@ -13,7 +13,7 @@ from typing import Final
 
 from schemas.changes import AGE_MS_MAX, dump_text
 from schemas.clocks import stamp_wall_ms
-from schemas.partitioning import key_space_of, partition_of
+from schemas.partitioning import partition_of
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import PartitionState
 from streams.state.tables.drops import Drop
@@ -52,12 +52,12 @@ def row_times(entities: Iterable[Entity], topic: str, drop: Drop) -> Iterator[tu
             yield version.region, stamp_wall_ms(version.stamp) + AGE_MS_MAX * is_old(version.stamp)
 
 
-def is_of_young_table(state: PartitionState, entity_id: str, horizon: int) -> bool:
-    """Tell whether a tombstone has to stay, because its table takes old rows without asking.
+def is_young_table(state: PartitionState, horizon: int, key_space: str) -> bool:
+    """Tell whether a key-space needs all its tombstones, because it takes old rows unasked.
 
     A backlog's deletes are stamped up to a week before the table's beginning.
     """
-    beginnings = marked_beginnings(state, key_space_of(entity_id))
+    beginnings = marked_beginnings(state, key_space)
     return min(beginnings.values(), default=-1) >= stamp_wall_ms(horizon)
 
 

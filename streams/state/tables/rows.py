@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 import xxhash
 
 from connectors.log import Headers, NewRecord
-from schemas.changes import LATE, StateChange
+from schemas.changes import LATE, ROW_TYPE, StateChange
 from schemas.framing import PREFIX_BYTES, is_framed
 from schemas.registry import encode_event
 from streams.state.tables.stamps import is_old
@@ -18,7 +18,6 @@ ROW_HEADER: Final = "dwcp.row"
 """In the output: the hash of the value without its schema id, a space, and the entity's id."""
 CHANGE_BYTES: Final = 512  # of a record with one change, besides its id and document, at most
 
-_TYPE: Final = "dwcp.row:"
 _BATCH_CHARACTERS: Final = 64 << 10
 _BATCH_CHANGES: Final = 500
 
@@ -41,14 +40,14 @@ class Row(NamedTuple):
 @lru_cache(maxsize=4_096)
 def entity_type_of(key_shape: str, value_shape: str) -> str:
     """Return the entity type that names a row's shapes."""
-    return f"{_TYPE}{key_shape}:{value_shape}"
+    return f"{ROW_TYPE}{key_shape}:{value_shape}"
 
 
 def row_type_of(entity_type: str) -> RowType | None:
     """Return the shapes that an entity type names; None if no table wrote the entity."""
-    if not entity_type.startswith(_TYPE):
+    if not entity_type.startswith(ROW_TYPE):
         return None
-    key, _, value = entity_type.removeprefix(_TYPE).partition(":")
+    key, _, value = entity_type.removeprefix(ROW_TYPE).partition(":")
     return RowType(key, value.partition(":")[0])  # see `marks`
 
 

@@ -10,6 +10,7 @@ from schemas.levels import TABLE_OPTIONS
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.ownership.assignment import Member
 from streams.state.tables import declarations
+from streams.state.tables.ages import is_young_table
 from streams.state.tables.declarations import Table, check_topic, tables_in_files, unstated_in_files
 from streams.state.tables.io import admission, catalog
 from streams.state.tables.io.admission import Admission
@@ -71,6 +72,8 @@ class Tables:
 
     def follow_partitions(self) -> None:
         """Follow a change of the partitions that the node holds."""
+        for owned in self.context.manager.active.values():  # a table may be added here later
+            owned.state.keeps_tombstones = is_young_table
         self._follow_held()
         self._changed.set()
 
