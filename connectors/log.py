@@ -793,6 +793,16 @@ class Log(Protocol):
         """Return the keys in [from_offset, to_offset), also those of aborted records."""
         ...
 
+    async def stray_keys(
+        self, tp: TopicPartition, offsets: range, header: str
+    ) -> Mapping[bytes, int]:
+        """Return the keys of aborted and foreign records, each with the last such offset.
+
+        The topic's own producers use transactions, and give every record a header of this name.
+        `offsets` ends at the last stable offset, or before.
+        """
+        ...
+
     async def written_record(self, tp: TopicPartition, offset: int) -> LogRecord | None:
         """Return the record at an offset below the high watermark, committed or not."""
         ...

@@ -17,6 +17,9 @@ has been replaced, and does not know it, cannot hide both from each other.
 Sharing is never needed. A lone append, a large one, and all those of a transaction that was aborted
 go through their partitions' own writers. So a partition that takes no writes stops no other.
 
+In a *keyed* topic each owner writes to all partitions, and its number is only in its id. A
+successor then waits for all shared transactions that have begun.
+
 No partition can move while the takeover id has no coordinator. After a failure, or another node's
 takeover, a node logs `transactions.not_shared` and does not share for `RETRY_S`. A successor aborts
 a shared transaction that stays open for `ABANDONED_S`. If its commit was on its way, the outcome of
@@ -26,7 +29,7 @@ its writes is unknown.
 import asyncio
 import contextlib
 import math
-from collections.abc import Collection, Coroutine, Mapping
+from collections.abc import Collection, Coroutine, Mapping, Sequence
 from typing import Any, Final
 
 import structlog
@@ -52,7 +55,7 @@ class SharedTransactions:
     Args:
         log_: The topic's cluster.
         topic: All appends go there.
-        partition_count: Of the topic.
+        partition_count: Of the topic, or if it is keyed, how many owners it has.
         id_prefix: How the shared ids and the takeover id begin.
 
     Attributes:
@@ -64,6 +67,7 @@ class SharedTransactions:
         self._log = log_
         self._topic = topic
         self._partitions = [(topic, number) for number in range(partition_count)]
+        self._is_keyed = False
         self._id_prefix = id_prefix
         self._takeover_id = f"{id_prefix}takeovers"
         # A node uses the id with the number of one of its partitions.
@@ -88,34 +92,49 @@ class SharedTransactions:
 
         After any `LogError` but `RecordTooLargeError`, close `owner` and open another.
         """
-        offsets = await self.append_once(owner, append)
-        return await _append_alone(owner, append) if offsets is None else offsets
+        offsets = await self.append_once(owner, append.partition, [append])
+        return (await _append_alone(owner, [append]) if offsets is None else offsets)[0]
 
-    async def append_once(self, owner: AtomicWriter, append: Append) -> list[int] | None:
-        """As `append`, but return None if a shared transaction was aborted. `owner` stays usable.
+    async def append_once(
+        self, owner: AtomicWriter, number: int, appends: Sequence[Append]
+    ) -> list[list[int]] | None:
+        """As `owner.append_all`, but return None if a shared transaction was aborted.
 
-        Consumers that read uncommitted may have seen the aborted records.
+        `owner` then stays usable. Consumers that read uncommitted may have seen the records.
+
+        Args:
+            owner: The writer of the partition `number`.
+            number: As in `take_over`.
+            appends: One for each partition at most.
         """
         self._pending_count += 1
         try:
             await asyncio.sleep(0)  # the other appends of a round begin in the same turn
-            if writer := self._writer_for(owner, append):
+            if writer := self._writer_for(owner, number, appends):
                 try:
-                    return await self._append_shared(writer, owner, append)
+                    return await self._append_shared(writer, owner, appends)
                 except TransactionAbortedError:
                     return None
                 except NotSharedError:
                     pass
-            return await _append_alone(owner, append)
+            return await _append_alone(owner, appends)
         finally:
             self._pending_count -= 1
 
-    async def take_over(self, partition: int) -> None:
+    async def take_over(self, partition: int, key_partitions: int = 0) -> None:
         """Fence the shared transactions of a partition's former owners; raises `LogError`.
 
         Call it after taking the partition's id, and before waiting for its open transactions.
+
+        Args:
+            partition: The owner's number.
+            key_partitions: Of the topic, if it is keyed.
         """
-        self._spawn(self._end_abandoned(partition))
+        self._is_keyed = key_partitions > 0
+        numbers = range(key_partitions or len(self._shared_ids))
+        self._partitions = [(self._topic, number) for number in numbers]
+        written = self._partitions if self._is_keyed else [(self._topic, partition)]
+        self._spawn(self._end_abandoned(written))
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         while names := await self._fence(partition):
@@ -143,19 +162,23 @@ class SharedTransactions:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    def _writer_for(self, owner: AtomicWriter, append: Append) -> SharedWriter | None:
-        is_worthwhile = self._pending_count > 1 and append.size_bytes <= SHARED_BYTES_MAX
-        if not is_worthwhile or self._fencing.locked() or not owner.can_share(*append[:2]):
+    def _writer_for(
+        self, owner: AtomicWriter, number: int, appends: Sequence[Append]
+    ) -> SharedWriter | None:
+        if self._pending_count <= 1 or self._fencing.locked():
+            return None
+        is_small = sum(append.size_bytes for append in appends) <= SHARED_BYTES_MAX
+        if not is_small or not all(owner.can_share(*append[:2]) for append in appends):
             return None
         if self._writer is None:
-            self._begin_opening(append.partition)
+            self._begin_opening(number)
         return self._writer
 
     async def _append_shared(
-        self, writer: SharedWriter, owner: AtomicWriter, append: Append
-    ) -> list[int]:
+        self, writer: SharedWriter, owner: AtomicWriter, appends: Sequence[Append]
+    ) -> list[list[int]]:
         try:
-            return (await writer.append_for([(owner, append)]))[0]
+            return await writer.append_for([(owner, append) for append in appends])
         except NotSharedError:
             raise
         except LogError as error:
@@ -164,7 +187,7 @@ class SharedTransactions:
             if isinstance(error, TransactionAbortedError):
                 self.abort_count += 1
                 # The abort may not have arrived, if the transaction failed for a lost coordinator.
-                self._spawn(self._end_abandoned(append.partition))
+                self._spawn(self._end_abandoned([append[:2] for append in appends]))
             raise
 
     def _begin_opening(self, partition: int) -> None:
@@ -205,6 +228,8 @@ class SharedTransactions:
                 self._ongoing = await self._log.announce_takeover(self._takeover_id, names)
                 self._served_count = number
                 self._drop_writer()  # not earlier: its commit may wait for the same coordinator
+        if self._is_keyed:
+            return [name for name in self._ongoing if name != self._takeover_id]
         return [name for name, tps in self._ongoing.items() if (self._topic, partition) in tps]
 
     async def _abort(self, name: str) -> None:
@@ -215,8 +240,8 @@ class SharedTransactions:
     async def _take_id(self, name: str) -> None:
         await (await self._log.open_shared_writer(name, self._partitions)).close()
 
-    async def _end_abandoned(self, partition: int) -> None:
-        """Abort a shared transaction that holds up a partition's readers."""
+    async def _end_abandoned(self, tps: Collection[TopicPartition]) -> None:
+        """Abort a shared transaction that holds up the readers of these partitions."""
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + EXPIRED_S
         retries = Retries(
@@ -225,36 +250,40 @@ class SharedTransactions:
         with contextlib.suppress(DwcpError), retries:
             while loop.time() < deadline_s:
                 with retries.attempt():
-                    if await self._try_ending(partition):
+                    if await self._try_ending(tps):
                         return
                 await retries.pause(ABANDONED_S)
 
-    async def _try_ending(self, partition: int) -> bool:
+    async def _try_ending(self, tps: Collection[TopicPartition]) -> bool:
         """Return False if no coordinator says whose transaction is open."""
-        if (offset := await self._open_offset(partition)) is None:
+        if not (offsets := await self._open_offsets(tps)):
             return True
         await asyncio.sleep(ABANDONED_S)
+        names = set()
         async with self._taking_id:
-            if offset != await self._open_offset(partition):
-                return True
-            producer = await self._log.transactional_producer((self._topic, partition), offset)
-            name = (producer and producer.transactional_id) or ""
-            if name.startswith(self._id_prefix):
-                await self._take_id(name)
-        return bool(name)
+            for tp, offset in offsets.items() & (await self._open_offsets(offsets)).items():
+                producer = await self._log.transactional_producer(tp, offset)
+                names.add((producer and producer.transactional_id) or "")
+            for name in names:
+                if name.startswith(self._id_prefix):
+                    await self._take_id(name)
+        return all(names)
 
-    async def _open_offset(self, partition: int) -> int | None:
-        """Return where the first open transaction begins, if there is one."""
-        tp = (self._topic, partition)
-        bounds = (await self._log.partition_offsets([tp]))[tp]
-        if isinstance(bounds, LogError):
-            raise bounds
-        is_open = bounds.last_stable_offset < bounds.high_watermark
-        return bounds.last_stable_offset if is_open else None
+    async def _open_offsets(self, tps: Collection[TopicPartition]) -> dict[TopicPartition, int]:
+        """Return where the first open transaction begins, in each partition that has one."""
+        offsets = {}
+        for tp, bounds in (await self._log.partition_offsets(tps)).items():
+            if isinstance(bounds, LogError):
+                raise bounds
+            if bounds.last_stable_offset < bounds.high_watermark:
+                offsets[tp] = bounds.last_stable_offset
+        return offsets
 
 
-async def _append_alone(owner: AtomicWriter, append: Append) -> list[int]:
-    return await owner.append(*append[:3], topic_id=append.topic_id)
+async def _append_alone(owner: AtomicWriter, appends: Sequence[Append]) -> list[list[int]]:
+    if len(appends) > 1:
+        return await owner.append_all(appends)
+    return [await owner.append(*appends[0][:3], topic_id=appends[0].topic_id)]
 
 
 async def _close_quietly(writer: SharedWriter) -> None:

@@ -75,7 +75,7 @@ from connectors.kafka.producer.lost_markers import LostMarkers
 from connectors.kafka.producer.open_transactions import producer_at, read_transaction
 from connectors.kafka.producer.partitions import UNTOLD_BYTES
 from connectors.kafka.producer.producers import codec_id_of, start_producer, stop_producer
-from connectors.kafka.producer.receipts import written_keys, written_record
+from connectors.kafka.producer.receipts import stray_keys, written_keys, written_record
 from connectors.kafka.producer.shared_writer import KafkaSharedWriter, announce_takeover
 from connectors.kafka.producer.writer import KafkaWriter
 from connectors.kafka.protocol.topic_ids import TopicQuestion
@@ -335,6 +335,14 @@ class KafkaLog:
                 return await written_keys(
                     self._cluster, (topic, partition), range(from_offset, to_offset)
                 )
+
+    async def stray_keys(
+        self, tp: tuple[str, int], offsets: range, header: str
+    ) -> Mapping[bytes, int]:
+        """See `Log`."""
+        with mapped(f"search {tp[0]}/{tp[1]}"):
+            async with stall_timeout(self._append_timeout_s):
+                return await stray_keys(self._cluster, tp, offsets, header)
 
     async def written_record(self, tp: tuple[str, int], offset: int) -> LogRecord | None:
         """See `Log`."""

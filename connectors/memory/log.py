@@ -137,6 +137,18 @@ class MemoryLog:
         records = self._cluster.read_uncommitted((topic, partition))
         return {r.key for r in records if r.key is not None and from_offset <= r.offset < to_offset}
 
+    async def stray_keys(
+        self, tp: TopicPartition, offsets: range, header: str
+    ) -> Mapping[bytes, int]:
+        """See `Log`. It does not know which records were written in transactions."""
+        committed = self._cluster.read(*tp, offsets.start, offsets.stop).records
+        ours = {record.offset for record in committed if header in dict(record.headers)}
+        return {
+            record.key: record.offset
+            for record in self._cluster.read_uncommitted(tp)
+            if record.key is not None and record.offset in offsets and record.offset not in ours
+        }
+
     async def written_record(self, tp: TopicPartition, offset: int) -> LogRecord | None:
         """See `Log`."""
         return next((r for r in self._cluster.read_uncommitted(tp) if r.offset == offset), None)

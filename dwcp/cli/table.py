@@ -312,9 +312,15 @@ def _show_loaded(row: TableRow, shown_warnings: Collection[str]) -> None:
     if row["is_unreadable"]:
         console.print(f"no record of {row['topic']} can be read", style="red")
     _show_skipped(row)
+    _show_advice(row)
     _show_troubles([trouble for trouble in row["troubles"] if trouble not in shown_warnings])
     if _has_failed(row):
         console.print("the table stays, and goes on once that is mended: see `dwcp table list`")
+
+
+def _show_advice(row: Mapping[str, Any], subject: str = "") -> None:
+    if advice := row.get("advice"):  # 0.8.0 gives none
+        console.print(subject + advice, style="yellow")
 
 
 def _show_skipped(row: Mapping[str, Any], subject: str = "") -> None:
@@ -354,6 +360,7 @@ def _show_rows(rows: list[dict[str, Any]]) -> None:
         subject = f"{row['topic']} in {row['region']}: "
         _show_troubles(row["troubles"], subject)
         _show_skipped(row, subject)
+        _show_advice(row, subject)
         for reason, alike in groupby(row["left_out_rows"], key=lambda one: one["reason"]):
             console.print(f"  left out, because it {reason}:")
             for one in alike:

@@ -152,7 +152,8 @@ async def test_each_record_is_loaded_once_through_a_kill_and_a_removal():
         assert east.rows() == rows
         await east.add()
         await east.shows(rows | {"late": {"n": 0}})
-        assert sum((one.value or b"").count(b"orders/") for one in east.records(STATE)) == 61
+        loaded = b"".join(one.value or b"" for one in east.records(STATE))
+        assert loaded.count(b"orders/") - loaded.count(b"dwcp.table.orders/") == 61
 
 
 async def test_a_key_space_in_use_is_refused_until_it_is_free():

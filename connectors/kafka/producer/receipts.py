@@ -11,7 +11,7 @@ recreated or truncated would end elsewhere.
 import asyncio
 import contextlib
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from aiokafka import errors
@@ -30,6 +30,7 @@ from connectors.kafka.errors import leader_error
 from connectors.kafka.protocol.error_codes import broker_error, raise_for
 from connectors.kafka.protocol.fetch import Fetch, PartitionData, PartitionFetch
 from connectors.kafka.protocol.requests import READ_COMMITTED, READ_UNCOMMITTED
+from connectors.kernel.layout import TRANSACTIONAL
 from connectors.log import EpochOffset, LogRecord, TopicPartition
 from schemas.errors import LogError, LogUnavailableError, OffsetOutOfRangeError
 
@@ -66,16 +67,21 @@ class WrittenEnds:
         self._before_retry = before_retry
         self._ends: dict[TopicPartition, _End] = {}
 
-    def copy_to(self, other: "WrittenEnds", tp: TopicPartition) -> None:
-        """Let another writer go on from where this one has left a partition."""
-        other.replace(tp, self._ends.get(tp))
+    def continue_from(self, others: Iterable["WrittenEnds"], tp: TopicPartition) -> None:
+        """Go on from where other writers have left a partition.
 
-    def replace(self, tp: TopicPartition, end: _End | None) -> None:
-        """See `copy_to`."""
-        if end is None:
-            self._ends.pop(tp, None)
+        Of several ends, an election puts the last one of the oldest leader at the greatest risk.
+        """
+        if ends := [end for other in others if (end := other.end_of(tp))]:
+            self._ends[tp] = max(
+                ends, key=lambda end: (-end.confirmed.leader_epoch, end.last.next_offset)
+            )
         else:
-            self._ends[tp] = end
+            self._ends.pop(tp, None)
+
+    def end_of(self, tp: TopicPartition) -> _End | None:
+        """See `continue_from`."""
+        return self._ends.get(tp)
 
     def doubt(self, tp: TopicPartition) -> None:
         """Have the next batches confirmed, wherever they land."""
@@ -219,6 +225,39 @@ async def written_keys(cluster: Cluster, tp: TopicPartition, offsets: range) -> 
     while at < offsets.stop:
         records, at = await _written_from(cluster, tp, at, SCAN_BYTES)
         keys.update(r.key for r in records if r.key is not None and r.offset in offsets)
+    return keys
+
+
+async def stray_keys(
+    cluster: Cluster, tp: TopicPartition, offsets: range, header: str
+) -> dict[bytes, int]:
+    """See `Log`. Of a producer whose records have the header, only one batch is opened."""
+    keys: dict[bytes, int] = {}
+    trusted_ids: set[int] = set()
+    at = offsets.start
+    while at < offsets.stop:
+        _, data = (await _fetch(cluster, {tp: at}, SCAN_BYTES, READ_COMMITTED, lambda: None))[tp]
+        if data.error_code:
+            raise leader_error(tp, broker_error(data.error_code, f"fetch from offset {at}"))
+        written = committed = scan_fetch(data.records, at, (), is_for_producing=False)
+        if data.aborted:
+            committed = scan_fetch(data.records, at, data.aborted, is_for_producing=False)
+        if written.error is not None:
+            raise written.error
+        committed_at = {read_header(batch).base_offset for batch in committed.batches}
+        for batch in written.batches:
+            fields = read_header(batch)
+            may_be_ours = fields.attributes & TRANSACTIONAL and fields.base_offset in committed_at
+            if may_be_ours and fields.producer_id in trusted_ids:
+                continue
+            records = read_records(batch)
+            if may_be_ours and all(header in dict(record.headers) for record in records):
+                trusted_ids.update([fields.producer_id] if records else [])
+            else:
+                keys |= {
+                    r.key: r.offset for r in records if r.key is not None and r.offset in offsets
+                }
+        at = written.next_offset
     return keys
 
 

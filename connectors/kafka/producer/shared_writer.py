@@ -85,22 +85,22 @@ class KafkaSharedWriter(KafkaWriter):
 
     async def _commit_group(self, group: list[QueuedWrite]) -> None:
         self._owners = {owner for write in group for owner in write.owners}
-        owners = {
-            part.place: owner
-            for write in group
-            for part, owner in zip(write.parts, write.owners, strict=True)
-        }
-        for tp, owner in owners.items():
-            owner.ends.copy_to(self.ends, tp)
+        owners: dict[TopicPartition, list[KafkaWriter]] = {}
+        for write in group:
+            for part, owner in zip(write.parts, write.owners, strict=True):
+                owners.setdefault(part.place, []).append(owner)
+        for tp, some in owners.items():
+            self.ends.continue_from([owner.ends for owner in some], tp)
         timer = asyncio.get_running_loop().call_later(STALLED_S, self._turn_away_waiting)
         await super()._commit_group(group)
         timer.cancel()
         self._is_stalled = False
-        for tp, owner in owners.items():
-            if self._failure is None:
-                self.ends.copy_to(owner.ends, tp)
-            else:  # aborted records may take the offsets of lost ones
-                owner.ends.doubt(tp)
+        for tp, some in owners.items():
+            for owner in some:
+                if self._failure is None:
+                    owner.ends.continue_from([self.ends], tp)
+                else:  # aborted records may take the offsets of lost ones
+                    owner.ends.doubt(tp)
 
     def _turn_away_waiting(self) -> None:
         self._is_stalled = True

@@ -1,15 +1,16 @@
 """The `Output` of `dwcp.merged`, which has one record for every entity."""
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from connectors.ciphertext.clear_text import is_clear_merged
 from connectors.encryption import Encryption
-from connectors.log import Log, NewRecord, PartitionOffsets
+from connectors.log import Log, NewRecord, PartitionOffsets, TopicSpec
 from schemas.errors import SchemaRegistryError
 from schemas.safe_text import safe_text
 from streams.state.crdt.entity import Entity
 from streams.state.merged.comparison import Comparison
+from streams.state.merged.layout import Layout
 from streams.state.merged.output import Contents, LeftOutError
 from streams.state.merged.records import (
     document_text,
@@ -18,6 +19,7 @@ from streams.state.merged.records import (
     merged_record,
     merged_value,
 )
+from streams.state.merged.takeover import prepare_topic
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.partitions.view import StateView
 from streams.state.records.own_schemas import OwnSchemas
@@ -74,6 +76,12 @@ class EntityOutput:
         if self._framing is not None:
             self._schema_id = await self._framing.confirmed_id()
 
+    async def prepare(self, spec: TopicSpec, waited_s: float) -> Layout:
+        """See `Output`."""
+        del waited_s
+        await prepare_topic(self._log, spec, self.note)
+        return Layout((await self._log.topic_ids([MERGED]))[MERGED])
+
     async def confirm(self) -> None:
         """See `Output`."""
         if self._framing is not None and await self._framing.confirmed_id() != self._schema_id:
@@ -96,20 +104,28 @@ class EntityOutput:
         finally:
             listeners.remove(on_changed)
 
-    async def read(self, topic_id: str, bounds: PartitionOffsets) -> Contents:
+    async def read(self, layout: Layout, bounds: Mapping[int, PartitionOffsets]) -> Contents:
         """See `Output`."""
-        comparison = self._take_prepared()
-        if comparison is None or not comparison.can_resume(topic_id, bounds, self._schema_id):
-            comparison = Comparison(self._state, topic_id, bounds)
-        await comparison.read(self._log, bounds.high_watermark)
+        number, topic_id = self._owned.number, layout.topic_id
+        own, comparison = bounds[number], self._take_prepared()
+        if comparison is None or not comparison.can_resume(topic_id, own, self._schema_id):
+            comparison = Comparison(self._state, topic_id, own)
+        await comparison.read(self._log, own.high_watermark)
         self._comparison = comparison
-        return comparison.contents
+        read = comparison.contents
+        deletes = {number: read.last_delete} if read.last_delete else {}
+        return Contents(read.highest_version, read.has_foreign_records, deletes, read.next_offset)
 
     async def outdated_ids(self) -> Iterable[str]:
         """See `Output`."""
         comparison, self._comparison = self._comparison, None
         assert comparison is not None, "the topic is read first"
         return await comparison.outdated_ids(self._state, self._merges, self._encode)
+
+    def is_ours(self, key: bytes) -> bool:
+        """See `Output`. This topic is never keyed."""
+        del key
+        return True
 
     def doubt(self, key: bytes) -> str:
         """See `Output`."""

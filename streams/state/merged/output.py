@@ -1,12 +1,13 @@
 """What a publisher has to know of the topic that it writes. Pure."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 
-from connectors.log import NewRecord, PartitionOffsets
+from connectors.log import LogRecord, NewRecord, PartitionOffsets, TopicSpec
 from schemas.errors import DwcpError
 from streams.state.crdt.entity import Entity
+from streams.state.merged.layout import Layout
 from streams.state.snapshots.format import MergedNote
 
 
@@ -21,13 +22,22 @@ class Delete(NamedTuple):
     time_s: float
 
 
-class Contents(Protocol):
-    """What was read of a partition; see `TopicContents`."""
+class Contents(NamedTuple):
+    """What was read of one publisher's records; see `TopicContents`.
+
+    Attributes:
+        last_deletes: By partition.
+        next_offset: Only of a topic that is not keyed.
+        last_records: By partition; only of a keyed topic.
+        misplaced: A partition of a keyed topic that has a key of another.
+    """
 
     highest_version: int
-    next_offset: int
     has_foreign_records: bool
-    last_delete: Delete | None
+    last_deletes: Mapping[int, Delete]
+    next_offset: int = 0
+    last_records: Mapping[int, LogRecord] = {}
+    misplaced: int | None = None
 
 
 class Output(Protocol):
@@ -51,6 +61,15 @@ class Output(Protocol):
         """Begin an attempt."""
         ...
 
+    async def prepare(self, spec: TopicSpec, waited_s: float) -> Layout | None:
+        """Create or check the topic; None while it is unknown how many partitions it needs.
+
+        Args:
+            spec: The topic, if it is not keyed.
+            waited_s: For how long entities have waited for it.
+        """
+        ...
+
     async def confirm(self) -> None:
         """Raise if the topic has to be compared with the entities again."""
         ...
@@ -63,12 +82,16 @@ class Output(Protocol):
         """Report each entity whose records may have to change, during a block."""
         ...
 
-    async def read(self, topic_id: str, bounds: PartitionOffsets) -> Contents:
-        """Read the partition to its end."""
+    async def read(self, layout: Layout, bounds: Mapping[int, PartitionOffsets]) -> Contents:
+        """Read these partitions to their ends. In a keyed topic, also `doubt` the stray keys."""
         ...
 
     async def outdated_ids(self) -> Iterable[str]:
         """Return the entities whose records may differ from those that were read."""
+        ...
+
+    def is_ours(self, key: bytes) -> bool:
+        """Tell whether a key of a keyed topic is this publisher's business."""
         ...
 
     def doubt(self, key: bytes) -> str:

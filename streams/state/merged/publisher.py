@@ -1,6 +1,7 @@
-"""Keeps one partition of a compacted topic equal to the entities that this node holds.
+"""Keeps a compacted topic equal to the entities of one partition that this node holds.
 
-The topic is `dwcp.merged` or the output of a table. An `Output` says what its records are.
+The topic is `dwcp.merged` or the output of a table. An `Output` says what its records are, and a
+`Layout` where they stand.
 
 Nothing is queued. Applying only notes the ids that changed, and each round writes the entities as
 they are then. After any failure all is forgotten: the next attempt compares the topic with the
@@ -20,8 +21,7 @@ until all is applied that our predecessor can have seen, and no repair before it
 Consumers that read uncommitted have seen the records of a predecessor's aborted transaction. Those
 keys are written again, even if their committed records are right.
 
-Another producer's records show as offsets that our records and commit markers do not account for.
-All keys since the last check are then written again. A key that belongs in another partition is
+So are the keys of another producer's records: `watches`. A key that belongs in another partition is
 only reported: our tombstone for it would delete a live entity from consumers' tables.
 """
 
@@ -29,46 +29,28 @@ import asyncio
 import contextlib
 import math
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-import structlog
-
-from connectors.log import (
-    Append,
-    AtomicWriter,
-    Log,
-    NewRecord,
-    Outcome,
-    PartitionOffsets,
-    TopicPartition,
-    TopicSpec,
-    record_sizes,
-)
+from connectors.log import Append, AtomicWriter, Log, NewRecord, TopicSpec, record_sizes
 from connectors.retries import Retries
 from connectors.shared_transactions import SharedTransactions
 from connectors.timing import now_s, wait_for_event
 from schemas.errors import DwcpError, LogError, LogUnavailableError, WriterFencedError
 from streams.cleanup_times import compaction_s
+from streams.state.merged.layout import Layout
 from streams.state.merged.output import Contents, Delete, LeftOutError, Output
 from streams.state.merged.records import RESERVED_VERSIONS, home_of
 from streams.state.merged.rounds import Rounds
-from streams.state.merged.takeover import (
-    POLL_S,
-    WAIT_S,
-    catch_up,
-    check_not_foreign,
-    foreign_error,
-    prepare_topic,
-)
+from streams.state.merged.takeover import POLL_S, WAIT_S, catch_up, check_not_foreign, foreign_error
+from streams.state.merged.watches import Bounds, KeyedWatch, OwnPartitionWatch, Watch
 from streams.state.partitions.lifecycle import Phase
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.format import MergedNote
 
-log = structlog.get_logger(__name__)
-
 CHECK_S: Final = 5.0  # between looks whether the topic is still what we wrote to
+LAYOUT_S: Final = 1.0  # between looks whether the topic can be created
 RETRY_S: Final = 3.0  # after an error that does not pass by itself
 SETTINGS_S: Final = 10.0  # between looks at the topic's settings, while a delete awaits compaction
 TRANSACTION_RECORDS: Final = 2_000
@@ -116,6 +98,7 @@ class MergedPublisher:
         is_filled: The topic has been made equal to the entities, and follows them.
         behind_since_s: Since when something is waiting to be written, by the event loop's clock.
         left_out: Why an entity cannot be written, by id. Its last record stays.
+        layout: Of the last attempt that got so far; without an id while there is no topic.
     """
 
     def __init__(self, shared: Publishing, owned: OwnedPartition, output: Output) -> None:
@@ -131,23 +114,24 @@ class MergedPublisher:
         self.is_filled = False
         self.behind_since_s: float | None = asyncio.get_running_loop().time()
         self.left_out: dict[str, str] = {}
+        self.layout = Layout("")
         self._shared = shared
         self._log = shared.log
         self._partition = owned.number
         self._topic = shared.spec.name
-        self._tp = (self._topic, owned.number)
         self._transactional_id = f"{shared.id_prefix}{owned.number}"
         self._changed: set[str] = set()
         self._changed_since_s = 0.0
         self._has_changed = asyncio.Event()
         self._version = 0  # the last one used
-        self._topic_id = ""
-        self._offsets = range(0)  # that the partition had, as far as we know
-        self._unchecked = range(0)  # since the last check, if nobody else has written
-        self._uncommitted = range(0)  # at the last check
-        self._abort_count = shared.transactions.abort_count  # when records were last superseded
+        self._watch = self._new_watch()
         self._limit_bytes = 0
-        self._last_delete: Delete | None = None
+        self._last_deletes: dict[int, Delete] = {}  # by partition of the topic
+
+    @property
+    def misplaced(self) -> int | None:
+        """See `Watch`."""
+        return self._watch.misplaced
 
     async def run(self) -> None:
         """Publish until cancelled, or until the partition is lost."""
@@ -163,19 +147,20 @@ class MergedPublisher:
 
     async def _attempt(self) -> None:
         await self.output.begin()
-        await prepare_topic(self._log, self._shared.spec, self._note)
-        self._topic_id = (await self._log.topic_ids([self._topic]))[self._topic]
-        if self._topic_id != self._note.topic_id:
+        layout = await self.output.prepare(self._shared.spec, 0)
+        self.layout = await self._await_layout() if layout is None else layout
+        self._watch = self._new_watch()
+        if self.layout.name != self._note.topic_id:
             await check_not_foreign(self._log, self._topic)
         await self.output.store_note(self._note)
         writer = await self._log.open_writer(self._transactional_id)
         try:
-            await self._shared.transactions.take_over(self._partition)
-            self._limit_bytes = await writer.check_partition(self._topic, self._partition)
+            await self._shared.transactions.take_over(self._partition, self.layout.key_partitions)
+            for number in self.layout.partitions_for(self._partition):
+                self._limit_bytes = await writer.check_partition(self._topic, number)
             await catch_up(self._log, self.owned)
             with self._following():
-                async with self._shared.reading:
-                    await self._compare()
+                await self._compare()
                 await self._write_round(writer)
                 if self._note.aborted_from is not None:
                     await self.output.store_note(self._note._replace(aborted_from=None))
@@ -185,6 +170,30 @@ class MergedPublisher:
         finally:
             self._shared.transactions.release(self._partition)
             await writer.close()
+
+    async def _await_layout(self) -> Layout:
+        """Wait until the topic can be created. While there are no entities, nothing is amiss."""
+        self.layout = Layout("")
+        with self._following():
+            self.retries.clear()
+            self.behind_since_s = None
+            for entity_id in await self.output.outdated_ids():
+                self._on_changed(entity_id)
+            while True:
+                self.is_filled = not self._changed
+                await asyncio.sleep(LAYOUT_S)
+                waited_s = now_s() - self._changed_since_s if self._changed else 0.0
+                if (layout := await self.output.prepare(self._shared.spec, waited_s)) is not None:
+                    self.is_filled = False
+                    self.behind_since_s = self.behind_since_s or now_s()
+                    return layout
+
+    def _new_watch(self) -> Watch:
+        shared = self._shared
+        common = (self._log, shared.rounds, shared.id_prefix, self.layout, self._partition)
+        if self.layout.key_partitions:
+            return KeyedWatch(*common)
+        return OwnPartitionWatch(*common, shared.transactions)
 
     @property
     def _note(self) -> MergedNote:
@@ -209,58 +218,33 @@ class MergedPublisher:
 
     async def _compare(self) -> None:
         """Reserve versions, and note as changed whatever the topic has wrong."""
-        contents, note = await self._read(), self._note
-        self._last_delete = contents.last_delete
-        is_known = note.topic_id == self._topic_id
-        if contents.has_foreign_records and not is_known:
-            raise foreign_error(self._topic, self._partition)
-        aborted_from = contents.next_offset
-        if is_known and note.aborted_from is not None:
-            aborted_from = max(self._offsets.start, min(aborted_from, note.aborted_from))
-        keys = await self._log.written_keys(
-            self._topic, self._partition, aborted_from, self._offsets.stop
-        )
-        self._version = max(note.reserved, contents.highest_version, time.time_ns() // 1_000)
-        reserved = self._version + RESERVED_VERSIONS
-        await self.output.store_note(
-            MergedNote(reserved, self._topic_id, aborted_from if keys else None)
-        )
+        # The publishers of a keyed topic must not take turns, because they share one reading.
+        async with contextlib.nullcontext() if self.layout.key_partitions else self._shared.reading:
+            bounds = await self._watch.begin()
+            contents, note = await self.output.read(self.layout, bounds), self._note
+            self._watch.note_read(contents)
+            self._last_deletes = dict(contents.last_deletes)
+            if contents.has_foreign_records and note.topic_id != self.layout.name:
+                raise foreign_error(self._topic, min(bounds))
+            aborted_from = None
+            if not self.layout.key_partitions:
+                aborted_from = await self._doubt_aborted(contents, bounds)
+            self._version = max(note.reserved, contents.highest_version, time.time_ns() // 1_000)
+            reserved = self._version + RESERVED_VERSIONS
+            await self.output.store_note(MergedNote(reserved, self.layout.name, aborted_from))
+            for entity_id in await self.output.outdated_ids():
+                self._on_changed(entity_id)
+
+    async def _doubt_aborted(self, contents: Contents, bounds: Bounds) -> int | None:
+        """Doubt the keys after our partition's last committed record; return where they begin."""
+        start, _, end, _ = bounds[self._partition]
+        aborted_from, note = contents.next_offset, self._note
+        if note.topic_id == self.layout.name and note.aborted_from is not None:
+            aborted_from = max(start, min(aborted_from, note.aborted_from))
+        keys = await self._log.written_keys(self._topic, self._partition, aborted_from, end)
         for key in keys:
             self._on_changed(self.output.doubt(key))
-        for entity_id in await self.output.outdated_ids():
-            self._on_changed(entity_id)
-
-    async def _read(self) -> Contents:
-        bounds = self._own(await self._log.partition_offsets([self._tp]))
-        start, stable, end, _ = bounds
-        if stable < end:
-            await self._end_hanging()  # the next attempt finds its marker
-            raise LogUnavailableError(
-                f"{self._topic}/{self._partition} has an open transaction at offset {stable}"
-            )
-        self._offsets = range(start, end)
-        self._unchecked = range(end, end)
-        return await self.output.read(self._topic_id, bounds)
-
-    async def _end_hanging(self) -> None:
-        prefix = self._shared.id_prefix
-        if not await self._log.end_hanging_transactions({self._tp: None}, prefix):
-            return
-        if undecided := await self._log.undecided_transactions([self._tp], prefix):
-            # Nothing is lost: the next attempt writes whatever the topic lacks of the entities.
-            await self._log.decide_transactions(undecided, Outcome.ABORT)
-            raise LogUnavailableError(
-                f"{self._topic}/{self._partition} has lost a transaction's marker, and is "
-                "filled again"
-            )
-
-    def _own(
-        self, offsets: Mapping[TopicPartition, PartitionOffsets | LogError]
-    ) -> PartitionOffsets:
-        bounds = offsets[self._tp]
-        if isinstance(bounds, LogError):
-            raise bounds
-        return bounds
+        return aborted_from if keys else None
 
     async def _follow(self, writer: AtomicWriter) -> None:
         loop = asyncio.get_running_loop()
@@ -274,68 +258,43 @@ class MergedPublisher:
                 await self._write_round(writer)
             if loop.time() >= check_at_s:
                 await self._check_topic(writer)
-                await self._close_segment(writer)
+                await self._close_segments(writer)
                 check_at_s = _next_check_s()
 
     async def _wait_for_change(self, until_s: float) -> None:
         self._has_changed.clear()
         await wait_for_event(self._has_changed, until_s - now_s())
 
-    async def _close_segment(self, writer: AtomicWriter) -> None:
+    async def _close_segments(self, writer: AtomicWriter) -> None:
         """Write the last deleted entity once more, or an idle partition keeps its documents.
 
         Kafka compacts only closed segments, and closes one only when a record arrives.
         """
-        last = self._last_delete
-        if self._changed or last is None:
+        # Our own partition is not idle while we have changes, but one of a keyed topic may be.
+        if not self._last_deletes or (self._changed and not self.layout.key_partitions):
             return
-        due_s = last.time_s + await self._shared.closing_s()
-        if time.time_ns() / 1e9 < due_s:
+        before_s = time.time_ns() / 1e9 - await self._shared.closing_s()
+        due = {n: last for n, last in self._last_deletes.items() if last.time_s <= before_s}
+        if not due:
             return
-        self._last_delete = None
-        self._on_changed(self.output.doubt(last.key))
+        for last in due.values():
+            self._on_changed(self.output.doubt(last.key))
         await self._write_round(writer)
-        if self._last_delete is not None and self._last_delete.key == last.key:
-            self._last_delete = None
+        for number, last in due.items():
+            if self._last_deletes[number].key == last.key:
+                del self._last_deletes[number]
 
     async def _check_topic(self, writer: AtomicWriter) -> None:
         """Notice what an idle writer would not: losses, foreign records, a raised size limit."""
         await self.output.confirm()
-        check = await self._shared.rounds.check(self._partition)
-        if check.topic_id != self._topic_id:
-            raise LogUnavailableError(f"{self._topic} was recreated, and is filled again")
-        start, stable, end, _ = self._own(check.offsets)
-        if start > self._offsets.start or end < self._offsets.stop:
-            raise LogUnavailableError(
-                f"{self._topic}/{self._partition} has lost records, and is filled again"
-            )
-        uncommitted_before, self._uncommitted = self._uncommitted, range(stable, end)
-        if stable < end and self._uncommitted == uncommitted_before:
-            await self._end_hanging()
-        if end > self._unchecked.stop:
-            await self._supersede(range(self._unchecked.start, end))
-        elif stable == end == self._unchecked.stop:  # a pending marker could hide a record
-            self._unchecked = range(end, end)
+        for key in await self._watch.doubtful_keys():
+            if not self.layout.key_partitions or self.output.is_ours(key):
+                self._on_changed(self.output.doubt(key))
         if self.left_out:
-            before = self._limit_bytes
-            self._limit_bytes = await writer.check_partition(
-                self._topic, self._partition, before + 1
-            )
+            before, (number, *_) = self._limit_bytes, self.layout.partitions_for(self._partition)
+            self._limit_bytes = await writer.check_partition(self._topic, number, before + 1)
             for entity_id in self.left_out if self._limit_bytes > before else ():
                 self._on_changed(entity_id)
-
-    async def _supersede(self, offsets: range) -> None:
-        """Note all keys at these offsets as changed, also those of aborted records."""
-        abort_count = self._shared.transactions.abort_count
-        if abort_count == self._abort_count:  # else they may be our own
-            log.warning("merged.foreign_records", partition=self._partition, after=offsets.start)
-        self._abort_count = abort_count
-        keys = await self._log.written_keys(
-            self._topic, self._partition, offsets.start, offsets.stop
-        )
-        self._unchecked = range(offsets.stop, offsets.stop)
-        for key in keys:
-            self._on_changed(self.output.doubt(key))
 
     async def _write_round(self, writer: AtomicWriter) -> None:
         """Write all that has changed so far."""
@@ -346,29 +305,45 @@ class MergedPublisher:
                 await self.output.store_note(self._note._replace(reserved=reserved))
             await self.output.confirm()
             await self._save_repairs()
-            if records := self._take_records(entity_ids):
+            if appends := self._take_appends(entity_ids):
                 await self.owned.amender.store_verdicts()  # a successor might review differently
-                append = Append(*self._tp, records, topic_id=self._topic_id)
-                if offsets := await self._shared.transactions.append_once(writer, append):
-                    self._note_written(offsets)
-                else:  # the same records again would give a version twice
+                await self._confirm_layout()
+                if not await self._append(writer, appends):
+                    # The same records again would give a version twice.
+                    records = (record for append in appends for record in append.records)
                     entity_ids += (self.output.doubt(record.key or b"") for record in records)
             else:
                 await asyncio.sleep(0)
         self.behind_since_s = self._changed_since_s if self._changed else None
 
-    def _take_records(self, entity_ids: list[str]) -> list[NewRecord]:
+    async def _confirm_layout(self) -> None:
+        if self.layout.is_provisional:
+            layout = await self.output.prepare(self._shared.spec, 0)
+            if layout is None or layout.name != self.layout.name:
+                raise LogUnavailableError(f"{self._topic} has a new layout, and is filled again")
+            self.layout = self.layout._replace(is_provisional=False)
+
+    def _take_appends(self, entity_ids: list[str]) -> list[Append]:
         began_s = time.thread_time()
         records = self._next_records(entity_ids)
-        sending_s = BATCH_CPU_S + BYTE_CPU_S * sum(record_sizes(records))
+        placed = self.layout.placed(records, self._partition) if records else {}
+        for number, some in placed.items():
+            if last := next((record for record in reversed(some) if record.value is None), None):
+                self._last_deletes[number] = Delete(last.key or b"", time.time_ns() / 1e9)
+        sending_s = BATCH_CPU_S * max(1, len(placed)) + BYTE_CPU_S * sum(record_sizes(records))
         self._shared.rounds.spend(time.thread_time() - began_s + sending_s)
-        return records
+        topic_id = self.layout.topic_id
+        return [Append(self._topic, n, some, topic_id=topic_id) for n, some in placed.items()]
 
-    def _note_written(self, offsets: list[int]) -> None:
-        self._offsets = range(self._offsets.start, offsets[-1] + 1)
-        taken = len(offsets) + 1  # with the commit marker
-        self._unchecked = range(self._unchecked.start, self._unchecked.stop + taken)
-        self._shared.written += len(offsets)
+    async def _append(self, writer: AtomicWriter, appends: list[Append]) -> bool:
+        """Return False if a shared transaction was aborted."""
+        offsets = await self._shared.transactions.append_once(writer, self._partition, appends)
+        if offsets is None:
+            return False
+        for append, written in zip(appends, offsets, strict=True):
+            self._watch.note_written(append, written)
+            self._shared.written += len(written)
+        return True
 
     async def _save_repairs(self) -> None:
         """Return at a moment when no replay could bring back less than the entities hold."""
@@ -399,8 +374,6 @@ class MergedPublisher:
             self.left_out.pop(entity_id, None)
             self.output.note_taken(entity_id, written)
             records += written
-            if written and written[0].value is None:
-                self._last_delete = Delete(written[0].key or b"", time.time_ns() / 1e9)
         return records
 
     def _records_of(self, entity_id: str) -> Sequence[NewRecord]:

@@ -106,6 +106,11 @@ class Publishers:
 def _trouble(publisher: MergedPublisher, behind_s: float) -> str:
     if publisher.retries.trouble:
         return f"is not written: {publisher.retries.trouble}"
+    if publisher.misplaced is not None:
+        return (
+            f"cannot mend partition {publisher.misplaced}, where another producer has put a key "
+            "that belongs elsewhere: delete the topic, which is then filled again"
+        )
     for entity_id, why in () if publisher.output.is_waiting else publisher.left_out.items():
         name = name_by_last_write(publisher.owned.state.read(entity_id), publisher.owned.number)
         return f"is outdated (entities: {len(publisher.left_out):,}): {name} {why}"

@@ -23,6 +23,7 @@ from streams.state.crdt.documents import compact_text
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import Merges
 from streams.state.merged.encrypted import in_parts
+from streams.state.merged.layout import KEYED_VERSION_DIGITS
 from streams.state.merged.output import Delete
 
 VERSION_HEADER: Final = "dwcp.version"
@@ -94,9 +95,15 @@ def home_of(entity_id: str, partition_count: int) -> int | None:
 def version_of(headers: Iterable[tuple[str, bytes]]) -> int | None:
     """Return the version in a record's headers; None if DWCP did not write the record."""
     for name, value in headers:
-        if name == VERSION_HEADER and value.isdigit() and len(value) <= _VERSION_DIGITS_MAX:
+        digits = value.removeprefix(b"0")  # see `Layout.version_format`
+        if name == VERSION_HEADER and value.isdigit() and len(digits) <= _VERSION_DIGITS_MAX:
             return int(value)
     return None
+
+
+def is_of_keyed_topic(headers: Iterable[tuple[str, bytes]]) -> bool:
+    """Tell whether a record of DWCP was written to a keyed topic; see `layout`."""
+    return len(dict(headers)[VERSION_HEADER]) == KEYED_VERSION_DIGITS
 
 
 class TopicContents:

@@ -1,11 +1,12 @@
 """Lets a node's publishers write and check at the same moments, so that they share requests."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from connectors.log import Log, PartitionOffsets, TopicPartition
 from schemas.errors import LogError
+from streams.state.merged.records import VERSION_HEADER
 from transport.aio.pace import Pace
 from transport.aio.shared_question import SharedQuestion
 
@@ -18,10 +19,15 @@ GATHERING_S: Final = 0.01  # for the publishers whose checks are due together
 
 
 class TopicCheck(NamedTuple):
-    """What Kafka says about a published topic."""
+    """What Kafka says about a published topic.
+
+    Attributes:
+        strays: What `Rounds.stray_keys` has found since, by partition and offsets.
+    """
 
     topic_id: str
     offsets: Mapping[TopicPartition, PartitionOffsets | LogError]
+    strays: dict[tuple[int, range], Mapping[bytes, int]]
 
 
 class Rounds:
@@ -40,7 +46,7 @@ class Rounds:
 
     def __init__(self, log_: Log, topic: str, fetch_round_s: float) -> None:
         self._log = log_
-        self._topic = topic
+        self.topic = topic
         self._round_s = min(ROUND_S, 2 * fetch_round_s)
         self._least_s = FOLLOWING_SHARE * fetch_round_s
         self._pace = Pace(credit_s=2 * ROUND_S, pause_max_s=PAUSE_MAX_S)
@@ -50,15 +56,26 @@ class Rounds:
             self._check_all, gather=lambda: asyncio.sleep(GATHERING_S)
         )
         self._checked: set[TopicPartition] = set()
+        self._searching = asyncio.Lock()
 
     def spend(self, cpu_s: float) -> None:
         """Note what a partition's records took."""
         self._pace.add_pause(PAUSE_FACTOR * cpu_s)
 
-    async def check(self, partition: int) -> TopicCheck:
-        """Ask about the topic and a partition; raises `LogError`."""
-        self._checked.add((self._topic, partition))
+    async def check(self, partitions: Iterable[int]) -> TopicCheck:
+        """Ask about the topic and some partitions; raises `LogError`."""
+        self._checked.update((self.topic, number) for number in partitions)
         return await self._next_check()
+
+    async def stray_keys(
+        self, check: TopicCheck, partition: int, offsets: range
+    ) -> Mapping[bytes, int]:
+        """As `Log.stray_keys`, but only once for all who have shared a check."""
+        async with self._searching:
+            if (partition, offsets) not in check.strays:
+                keys = await self._log.stray_keys((self.topic, partition), offsets, VERSION_HEADER)
+                check.strays[partition, offsets] = keys
+        return check.strays[partition, offsets]
 
     async def _wait_for_pace(self) -> None:
         await self._following.wait()
@@ -70,5 +87,5 @@ class Rounds:
 
     async def _check_all(self) -> TopicCheck:
         partitions, self._checked = self._checked, set()
-        topic_id = (await self._log.topic_ids([self._topic]))[self._topic]
-        return TopicCheck(topic_id, await self._log.partition_offsets(partitions))
+        topic_id = (await self._log.topic_ids([self.topic]))[self.topic]
+        return TopicCheck(topic_id, await self._log.partition_offsets(partitions), {})

@@ -2,10 +2,11 @@
 
 import asyncio
 import contextlib
+from collections.abc import AsyncGenerator
 from dataclasses import replace
 from typing import Final
 
-from connectors.log import Log, TopicSpec
+from connectors.log import Log, LogRecord, TopicSpec
 from connectors.records import records_until
 from schemas.errors import LogUnavailableError, TopicMismatchError
 from streams.state.merged.records import version_of
@@ -39,14 +40,22 @@ async def prepare_topic(log_: Log, spec: TopicSpec, note: MergedNote) -> None:
 
 async def check_not_foreign(log_: Log, topic: str) -> None:
     """Look at the first record of every partition: ours may be empty in a stranger's topic."""
+    async with contextlib.aclosing(first_records(log_, topic)) as firsts:
+        async for partition, record in firsts:
+            if version_of(record.headers) is None:
+                raise foreign_error(topic, partition)
+
+
+async def first_records(log_: Log, topic: str) -> AsyncGenerator[tuple[int, LogRecord], None]:
+    """Yield each partition that has a committed record, with its first."""
     starts, ends = await log_.start_offsets(topic), await log_.end_offsets(topic)
     for partition, start in starts.items():
         async with contextlib.aclosing(
             records_until(log_, topic, {partition: start}, ends)
         ) as records:
             first = await anext(records, None)
-        if first is not None and version_of(first[1].headers) is None:
-            raise foreign_error(topic, partition)
+        if first is not None:
+            yield first
 
 
 async def catch_up(log_: Log, owned: OwnedPartition) -> None:

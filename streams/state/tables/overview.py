@@ -58,6 +58,8 @@ class TableRow(TypedDict):
     troubles: list[str]
     warnings: list[str]
     """Those of the troubles that hold nothing up"""
+    advice: str
+    """Why a join with the output would miss rows, and how to mend that; else empty"""
     open_letters: int
     """Dead letters that were not replayed, up to 100,000"""
     letter_cause: str
@@ -123,6 +125,7 @@ def _joined(shares: Sequence[TableStatus], partition_count: int) -> TableRow:
         "unknown_partitions": unknown,
         "troubles": troubles,
         "warnings": [*dict.fromkeys(one for share in current for one in share.get("warnings", ()))],
+        "advice": max(share.get("advice", "") for share in current),
         "open_letters": max(share.get("open_letters", 0) for share in current),
         "letter_cause": max(share.get("letter_cause", "") for share in current),
         "is_unreadable": _is_unreadable(loading),

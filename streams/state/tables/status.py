@@ -30,6 +30,7 @@ class TableStatus(TypedDict):
         rows: In the node's partitions of the output.
         dead_letters: Since the table started on the node.
         warnings: Those of the troubles that hold nothing up.
+        advice: Why a join with the output would miss rows, and how to mend that; else empty.
         open_letters: The region's dead letters that were not replayed.
         letter_cause: Of the node's last letter; empty before its first.
         has_rows, has_letters: Whether a record of the input could, and could not be read.
@@ -54,6 +55,7 @@ class TableStatus(TypedDict):
     troubles: list[str]
     # These are absent until the table runs on the node.
     warnings: NotRequired[list[str]]
+    advice: NotRequired[str]
     open_letters: NotRequired[int]
     letter_cause: NotRequired[str]
     has_rows: NotRequired[bool]

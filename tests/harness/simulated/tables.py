@@ -12,6 +12,7 @@ from streams.settings_topic import SettingsView
 from streams.state.admin.operators import dead_letters
 from streams.state.tables.declarations import PREFIX, Table
 from streams.topics import TABLES
+from tests.harness.oracles.key_partitions import check_partitions
 from tests.harness.simulated.nodes.world import LEAN, Timers, World, merged
 from tests.harness.stand_in_registry import StandInRegistry
 
@@ -27,7 +28,13 @@ def event(operation, row=None, *, age_ms=0):
 
 
 class Site:
-    """One region, as its producers and consumers see it."""
+    """One region, as its producers and consumers see it.
+
+    Attributes:
+        is_joinable: Reading an output also checks the partition of each record.
+    """
+
+    is_joinable = True
 
     def __init__(self, region, registry):
         self.region, self.registry, self.cluster = region, registry, region.cluster
@@ -50,11 +57,13 @@ class Site:
     def records(self, topic=TABLES + TOPIC):
         if topic not in self.cluster.topics():
             return []
-        return [
-            record
+        by_partition = {
+            partition: self.cluster.read(topic, partition, start, end).records
             for partition, (start, end) in enumerate(self.cluster.offsets(topic))
-            for record in self.cluster.read(topic, partition, start, end).records
-        ]
+        }
+        if self.is_joinable and topic.startswith(TABLES):
+            check_partitions(by_partition, len(by_partition))
+        return [record for records in by_partition.values() for record in records]
 
     def rows(self, topic=TOPIC):
         """Return the output as a consumer keeps it."""

@@ -42,6 +42,7 @@ async def sites(release):
         for site in (east, west):
             name = f"table-{site.region.name}"
             await load_cluster(site.cluster, release, name)
+            site.is_joinable = False  # its output keeps its layout
             stored = json.loads((RECORDINGS / release / f"{name}-registry.json").read_text())
             site.registry.schemas = stored["schemas"]
             site.registry.subjects = defaultdict(list, stored["subjects"])
@@ -82,6 +83,7 @@ async def test_its_notice_of_a_dead_letter_warns_while_the_writing_region_is_awa
     async with tables.sites("east", "west") as (east, west):
         for site in (east, west):
             await load_cluster(site.cluster, NINTH, f"letter-{site.region.name}")
+            site.is_joinable = False
         await west.region.start()
         await pause_s(10)
         assert any("east has dead letters" in trouble for trouble in west.troubles())

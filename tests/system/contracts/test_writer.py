@@ -58,6 +58,21 @@ async def test_the_keys_of_a_range_are_told(log: Log) -> None:
     assert await log.written_keys(topic, 0, offsets[1], offsets[2] + 1) == {b"b", b"c"}
 
 
+async def test_the_keys_of_other_producers_are_told(log: Log) -> None:
+    topic = await new_topic(log)
+    writer = await log.open_writer(unique_topic("writer"))
+    ours = [NewRecord(b"a", b"", (("ours", b""),))]
+    await writer.append(topic, 0, ours)
+    offsets = await log.append(topic, 0, [NewRecord(key, b"") for key in (b"a", b"b", b"a")])
+    await writer.append(topic, 0, ours)
+    (last,) = await writer.append(topic, 0, ours)
+    await writer.close()
+
+    strays = await log.stray_keys((topic, 0), range(last), "ours")
+    assert strays == {b"a": offsets[2], b"b": offsets[1]}
+    assert await log.stray_keys((topic, 0), range(offsets[2], last), "ours") == {b"a": offsets[2]}
+
+
 async def test_a_written_record_is_the_one_that_readers_get(log: Log) -> None:
     topic = await new_topic(log)
     writer = await log.open_writer(unique_topic("writer"))
@@ -223,7 +238,9 @@ async def test_what_a_killed_owner_had_under_way_is_decided_when_its_successor_i
     await killed.append(topic, 0, values("told"))
     producer = killed._producer
     await producer.begin([(topic, 0)], is_patient=True)
-    under_way = BatchQueue((topic, 0), [build_batch([NewRecord(b"key", b"under way")])], 1_000)
+    under_way = BatchQueue(
+        (topic, 0), [build_batch([NewRecord(b"key", b"under way", (("ours", b""),))])], 1_000
+    )
     await producer.write({(topic, 0): under_way})  # killed before the end
     end = (await cluster.log.high_watermarks(topic, [0]))[0]
     assert (await cluster.log.written_record((topic, 0), end - 1)).value == b"under way"
@@ -235,6 +252,7 @@ async def test_what_a_killed_owner_had_under_way_is_decided_when_its_successor_i
     (last,) = await successor.append(topic, 0, values("after"))
     assert await committed(cluster.log, topic, told=last) == [b"told", b"after"]
     assert await cluster.log.written_keys(topic, 0, 0, last) == {b"key"}
+    assert await cluster.log.stray_keys((topic, 0), range(last), "ours") == {b"key": end - 1}
     await killed.close()
     await successor.close()
     await cluster.close()

@@ -5,14 +5,18 @@ import itertools
 
 import pytest
 
-from dwcp.client.http import post_json
+from dwcp.client.http import get_json, post_json
+from schemas.partitioning import partition_of
 from tests.harness.asking import until_document
+from tests.harness.oracles.key_partitions import check_partitions
 from tests.harness.polling import eventually
 from tests.harness.regions import Regions, running
 from tests.harness.releases import CURRENT, PREVIOUS, cached_release
 from tests.harness.simulated.nodes.world import LEAN
 from tests.harness.stock import StockKafka
 from tests.harness.upgrade.released_node import ReleasedNode
+
+OUTPUT = "dwcp.table.orders"
 
 
 async def restart(region, number, release):
@@ -27,7 +31,7 @@ def contents(region, topic):
 
 async def until_rows(region, count):
     def has_rows():
-        return len({content.key for content in contents(region, "dwcp.table.orders")}) == count
+        return len({content.key for content in contents(region, OUTPUT)}) == count
 
     await asyncio.to_thread(eventually, has_rows, f"{count} rows in {region.name}")
 
@@ -61,3 +65,55 @@ async def test_an_old_peer_merges_rows_and_a_rollback_loses_no_offset(tmp_path, 
         await restart(west, 0, CURRENT)
         await post_json(west.url, "/tables", {"topic": "orders"})
         await until_rows(west, 2)
+
+
+@pytest.mark.long("simulation/test_table_layout.py, without an earlier release")
+async def test_no_node_writes_one_layout_into_an_output_of_the_other(tmp_path, broker_pool):
+    old = cached_release(PREVIOUS)
+    regions = Regions(
+        tmp_path, node_class=ReleasedNode, make_broker=broker_pool.lend, node_config=LEAN
+    )
+    east, _ = regions.regions.values()
+    east.nodes[0].release = old
+    with running(regions):
+        kafka = StockKafka(east.broker.bootstrap)
+        state_count = kafka.partition_count("dwcp.state")
+        kafka.create("orders", state_count)  # so that 0.8.0 has no count to object to
+
+        def write(count):
+            rows = [(b"key-%d" % number, b'{"n":%d}' % count) for number in range(count)]
+            kafka.write("orders", rows, config={"linger.ms": 0})
+
+        async def until_said(field, text):
+            async with asyncio.timeout(60):
+                for _ in itertools.count():
+                    if text in str((await get_json(east.url, "/tables"))["tables"][0][field]):
+                        return
+                    await asyncio.sleep(0.2)
+
+        write(20)
+        await post_json(east.url, "/tables", {"topic": "orders"})
+        await until_rows(east, 20)
+        await restart(east, 0, CURRENT)
+        write(30)
+        await until_rows(east, 30)
+        for partition, records in kafka.records(OUTPUT).items():
+            assert {partition_of(f"orders/{one.key.decode()}", state_count) for one in records} == {
+                partition
+            }
+        await until_said("advice", f"delete {OUTPUT}")
+
+        kafka.delete(OUTPUT)
+        await until_said("troubles", OUTPUT)
+        await until_said("state", "up")
+        await until_rows(east, 30)
+        rebuilt = kafka.records(OUTPUT)
+        check_partitions(rebuilt, state_count)
+
+        await restart(east, 0, old)
+        write(40)
+        await until_said("troubles", "has records of another application")
+        assert kafka.records(OUTPUT) == rebuilt
+        await restart(east, 0, CURRENT)
+        await until_rows(east, 40)
+        check_partitions(kafka.records(OUTPUT), state_count)

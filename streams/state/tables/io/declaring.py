@@ -8,8 +8,7 @@ from connectors.log import TopicDescription
 from connectors.timing import now_s
 from schemas.errors import LogError, NotYetError, TableError, TopicMismatchError
 from schemas.levels import TABLE_OPTIONS
-from streams.state.merged.takeover import check_not_foreign, prepare_topic
-from streams.state.snapshots.format import MergedNote
+from streams.state.merged.takeover import check_not_foreign
 from streams.state.tables.declarations import (
     EVENTS_TEXT,
     NO_ENVELOPE_WARNING,
@@ -19,6 +18,7 @@ from streams.state.tables.declarations import (
     Table,
 )
 from streams.state.tables.io.format_checks import FormatChecks
+from streams.state.tables.io.layouts import OutputLayouts
 from streams.state.tables.io.predecessor import early_refusal, former_rows_warning
 from streams.state.tables.io.preview import InputPreview, preview
 from streams.state.tables.io.reader import has_plain_rows
@@ -153,12 +153,10 @@ class Declaring:
 
     async def _check_output(self, table: Table) -> None:
         """Create and change nothing: a topic of that name may be another application's."""
-        for topic in await self._log.describe_topics([table.output]):
-            await check_not_foreign(self._log, topic.name)
-            is_ours = any((await self._log.end_offsets(topic.name)).values())
-            note = MergedNote(1, topic.topic_id) if is_ours else MergedNote()
-            spec = merged_spec(self._context.topic_settings(), topic.name)
-            await prepare_topic(self._log, spec, note)
+        if await self._log.describe_topics([table.output]):
+            await check_not_foreign(self._log, table.output)
+            spec = merged_spec(self._context.topic_settings(), table.output)
+            await OutputLayouts(self._context, table).check_existing(spec)
 
     async def _declare(self, table: Table, *, has_envelope: bool) -> None:
         topic, key, tables = table.topic, PREFIX + table.topic, self._tables

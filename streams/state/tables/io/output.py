@@ -1,11 +1,11 @@
 """The `Output` of a table: its rows in the input's format, with ids of this region's registry."""
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-from connectors.log import NewRecord, PartitionOffsets
-from connectors.records import batches_until
+from connectors.log import NewRecord, PartitionOffsets, TopicSpec
 from streams.state.crdt.entity import Entity
+from streams.state.merged.layout import Layout
 from streams.state.merged.output import Contents
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.format import MergedNote
@@ -13,24 +13,30 @@ from streams.state.snapshots.store import TABLE_OUTPUT_NOTE
 from streams.state.tables.io.catalog import ShapeCatalog
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.key_spaces import KeySpaceListeners, ids_in
+from streams.state.tables.io.layouts import OutputLayouts
+from streams.state.tables.io.output_reader import OutputReader, Reading
 from streams.state.tables.io.row_writer import RowWriter
 from streams.state.tables.marks import split_type
 from streams.state.tables.published import PublishedRows
-from streams.state.tables.rows import entity_id_in
-from streams.topics import TABLES
 
 
 class RowOutput:
     """See `Output`."""
 
     def __init__(
-        self, context: TableContext, topic: str, catalog: ShapeCatalog, owned: OwnedPartition
+        self,
+        context: TableContext,
+        topic: str,
+        catalog: ShapeCatalog,
+        layouts: OutputLayouts,
+        reader: OutputReader,
+        owned: OwnedPartition,
     ) -> None:
         self.published = PublishedRows()
-        self._log = context.manager.context.log
         self._slices = context.manager.context.bulk.slices
         self._topic = topic
-        self._output = TABLES + topic
+        self._layouts = layouts
+        self._reader = reader
         self._catalog = catalog
         self._owned = owned
         self._state = owned.state
@@ -51,6 +57,10 @@ class RowOutput:
     async def begin(self) -> None:
         """See `Output`. A key that `doubt` cannot read is deleted."""
         await self._catalog.tell_keys_apart()
+
+    async def prepare(self, spec: TopicSpec, waited_s: float) -> Layout | None:
+        """See `Output`."""
+        return await self._layouts.prepare(spec, self.note, waited_s)
 
     async def confirm(self) -> None:
         """See `Output`. The catalog tells of new ids, and those rows are then written again."""
@@ -76,26 +86,24 @@ class RowOutput:
             self._catalog.listeners.remove(on_shapes_changed)
             stop()
 
-    async def read(self, topic_id: str, bounds: PartitionOffsets) -> Contents:
+    async def read(self, layout: Layout, bounds: Mapping[int, PartitionOffsets]) -> Contents:
         """See `Output`."""
-        del topic_id  # nothing is kept from an earlier attempt
         number, entities = self._owned.number, self._state.entities
-        published = PublishedRows(bounds.start_offset)
-        starts, ends = {number: bounds.start_offset}, {number: bounds.high_watermark}
-        async for _, records in batches_until(self._log, self._output, starts, ends):
-            for record in records:
-                entity_id = entity_id_in(record.headers) or self._writer.entity_id_of(
-                    record.key or b""
-                )
-                entity = entities.get(entity_id)  # a million rows share their ids with these
-                published.add(entity_id if entity is None else entity.entity_id, record)
-        self.published = published
-        return published
+        start_offset = 0 if layout.key_partitions else bounds[number].start_offset
+        rows = PublishedRows(start_offset, layout.version_format)
+        reading = Reading(number, layout, bounds, entities, self._writer.entity_id_of, rows)
+        await self._reader.read(reading)
+        self.published = rows
+        return reading.contents()
 
     async def outdated_ids(self) -> Iterable[str]:
         """See `Output`. `records` finds those that are right already."""
         await self._slices.wait()  # after a move, all tables scan all partitions
         return {*ids_in(self._state, self._topic), *self.published.entity_ids()}
+
+    def is_ours(self, key: bytes) -> bool:
+        """See `Output`."""
+        return self._reader.owner_of(self._writer.entity_id_of(key)) == self._owned.number
 
     def doubt(self, key: bytes) -> str:
         """See `Output`."""

@@ -18,7 +18,9 @@ from streams.state.tables.io.catalog import ShapeCatalog
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.input import Skipped, TableInput
 from streams.state.tables.io.key_spaces import KeySpaceListeners
+from streams.state.tables.io.layouts import OutputLayouts
 from streams.state.tables.io.output import RowOutput
+from streams.state.tables.io.output_reader import OutputReader
 from streams.state.tables.letters import (
     due_notice,
     letters_warning,
@@ -47,6 +49,8 @@ class RunningTable:
         id_prefix = f"{group_of(context.region)}-table:{table.topic}:"
         log_ = context.manager.context.log
         self.publishers = Publishers(log_, spec, id_prefix, context.round_s, context.fail)
+        self._layouts = OutputLayouts(context, table)
+        self._reader = OutputReader(log_, table.output, spec.partition_count)
         self._context = context
         self._catalog = catalog
         self._held: Mapping[int, OwnedPartition] = {}
@@ -81,8 +85,8 @@ class RunningTable:
         }
         self._held = held
         self._listen_for_shapes()
-        context, topic = self._context, self.table.topic
-        self.publishers.follow(held, lambda owned: RowOutput(context, topic, self._catalog, owned))
+        context = self._context
+        self.publishers.follow(held, self._output_of)
         if self._loading is not None:
             self._loading.cancel()
         self.input = None
@@ -116,6 +120,12 @@ class RunningTable:
         others = sorted({*self._regions_with_letters()} - {self._context.region})
         return [*own, *map(letters_warning, others)]
 
+    def advice(self) -> str:
+        """Say why a join with the output would miss rows, and how to mend that; else empty."""
+        publishers = self.publishers.by_partition.values()
+        layouts = (publisher.layout for publisher in publishers if publisher.is_filled)
+        return next(map(self._layouts.advice, layouts), "")
+
     async def close(self) -> None:
         """Stop; nothing is deleted."""
         self.follow({}, lambda _number, _key_space: set())
@@ -124,6 +134,10 @@ class RunningTable:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self.publishers.close()
+
+    def _output_of(self, owned: OwnedPartition) -> RowOutput:
+        topic = self.table.topic
+        return RowOutput(self._context, topic, self._catalog, self._layouts, self._reader, owned)
 
     def _regions_with_letters(self) -> Iterator[str]:
         for number, owned in self._held.items():
@@ -161,6 +175,8 @@ class RunningTable:
         await self._retries.repeat(self._update_shapes, CONFIRM_S, sleep=self._shapes_changed.sleep)
 
     async def _update_shapes(self) -> None:
+        if due := await self._layouts.exchange(self._held, self._shape_ids):
+            await self._catalog.write(due[0], [due[1]])
         await self._tell_of_letters()
         for number, owned in self._held.items():
             await self._catalog.exchange(owned, [*self._shape_ids.get(number, ())])

@@ -140,6 +140,9 @@ class Tables:
                 is_warning = trouble in status.get("warnings", ())
                 severity = Severity.WARNING if is_warning else Severity.DEGRADED
                 yield Problem("state", ProblemKind.TABLE_TROUBLE, severity, cause)
+            if advice := status.get("advice"):
+                cause = f"table {status['topic']}: {advice}"
+                yield Problem("state", ProblemKind.TABLE_TROUBLE, Severity.WARNING, cause)
 
     async def _reconcile(self) -> None:
         declared = self.declared()
@@ -250,6 +253,7 @@ def _add_skipped(status: TableStatus, running: RunningTable, letters: LetterWatc
     status["late_records"] = running.skipped.late_count
     status["open_letters"] = letters.count(running.table.topic)
     status["warnings"] = running.warnings()
+    status["advice"] = running.advice()
     status["troubles"] += status["warnings"]
     if not letters.is_known:
         status["stage"] = Stage.STARTING
