@@ -144,6 +144,9 @@ bench: $(VENV)/.dev ## Profile the cost of one state change.
 bench-state: $(VENV)/.dev $(VENV)/.kernel ## A fleet through two regions, beside Quix Streams: ARGS="--shapes put --fleets 20000".
 	@$(BIN)/python -m benchmarks.state_rates fleet $(ARGS)
 
+bench-overloads: $(VENV)/.dev $(VENV)/.kernel ## All features while one is overloaded: ARGS="readers burst --json".
+	@PYTHONPATH=clients/python $(BIN)/python -m benchmarks.overloads $(ARGS)
+
 bench-gossip: $(VENV)/.dev ## Convergence time and bytes by region count: ARGS="--regions 5 --json".
 	@$(BIN)/python -m benchmarks.gossip $(ARGS)
 

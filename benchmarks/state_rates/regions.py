@@ -8,15 +8,15 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Protocol
 from unittest import mock
 
 import orjson
 import psutil
 
-from benchmarks.state_rates.fleet import Fleet, Message
+from benchmarks.state_rates.fleet import Message
 from benchmarks.state_rates.stock import (
     TIMEOUT_S,
     merged_consumer,
@@ -35,6 +35,13 @@ from tests.harness.releases import BEFORE_RULES_2, unpack_release
 
 ORIGIN: Final = "eu-west"
 PEER: Final = "us-east"
+
+
+class Written(Protocol):
+    """A model of what was written, such as a `Fleet`."""
+
+    def wrong_count(self, documents: Iterable[tuple[str, Any]]) -> int:
+        """Count the entities that are missing, different or invented."""
 
 
 class Regions:
@@ -102,13 +109,13 @@ class Regions:
                     return
                 await asyncio.sleep(0.2)
 
-    def wrong_counts(self, fleet: Fleet) -> dict[str, int]:
+    def wrong_counts(self, written: Written) -> dict[str, int]:
         """Count the entities that differ from what was written, in each place that has some."""
         counts = {}
         for region in (self.origin, self.peer):
-            counts[region.name] = fleet.wrong_count(_entities(region.url))
+            counts[region.name] = written.wrong_count(_entities(region.url))
             published = _published(region.broker.bootstrap, self.partition_count)
-            counts[f"{region.name} {MERGED}"] = fleet.wrong_count(published)
+            counts[f"{region.name} {MERGED}"] = written.wrong_count(published)
         return {place: count for place, count in counts.items() if count}
 
     async def _statuses(self) -> list[list[Any]]:

@@ -1,0 +1,1 @@
+"""All features on the same nodes, while one of them is overloaded."""
