@@ -30,6 +30,7 @@ type request struct {
 	isIdempotent     bool                       // retry it even if a node may have applied it
 	passesSilentNode bool                       // send it to another node if one gives no answer; any answer is final
 	givesUpOn        []string                   // reasons that end the retries, unless it may have been applied
+	retriesOn        []string                   // reasons which say of this request that it has had no effect
 	timeout          time.Duration              // of the first attempt, if another may follow
 	quiet            time.Duration              // when to begin probing a node that has not answered; 0 means quietTime
 	isUrgent         bool                       // it should be waiting at a node at the moment when that recovers
@@ -101,7 +102,7 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 		isBusy := Reason(failed.err) == "TooManyRequests" || Reason(failed.err) == "TooManyConnections"
 		isUnanswered := Reason(failed.err) == "" || Reason(failed.err) == "BadAnswer"
 		isSafe := isRepeatable || passesSilence && isUnanswered || hasOthers && failed.isUnsent || isBusy && !isUpload ||
-			r.body == nil && isPassing(failed)
+			r.body == nil && isPassing(failed) || slices.Contains(r.retriesOn, Reason(failed.err))
 		givesUp := slices.Contains(r.givesUpOn, Reason(failed.err)) && !mayBeApplied
 		if !failed.isTransient || !isSafe || givesUp {
 			return nil, withOutcome(failed.err, mayBeApplied)

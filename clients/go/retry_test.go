@@ -122,6 +122,13 @@ func TestAnAutomaticKeyIsDroppedOnlyWhileNothingIsStored(t *testing.T) {
 	}
 }
 
+func TestAWriteWithoutItsKeyWaitsForABacklog(t *testing.T) {
+	behind := `503 {"error": {"reason": "NotYet"}}`
+	client, requests := scripted(t, behind, behind, behind, stored)
+	must(client.Write(t.Context(), increment, ""))
+	equal(t, len(requests()), 4)
+}
+
 func TestAWriteThatWasNeverTakenIsKnownToBeUnapplied(t *testing.T) {
 	busy, _ := scripted(t, noOwner)
 	for _, url := range []string{busy.URL, goneURL(), "no-scheme"} {

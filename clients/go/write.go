@@ -142,5 +142,8 @@ func writeRequest(timed TimedChange, after Token, header http.Header) request {
 		// With it, a node refuses the change if a proxy has dropped the headers.
 		Guarded bool `json:"guarded,omitempty"`
 	}{change, after, change.ttlJSON(), timed.Time.UTC(), len(header) > 0}
-	return request{path: "/state", body: body, header: header, isIdempotent: header.Get("Idempotency-Key") != ""}
+	return request{
+		path: "/state", body: body, header: header, isIdempotent: header.Get("Idempotency-Key") != "",
+		retriesOn: []string{"NotYet"}, // a patch waits for its partition's backlog
+	}
 }

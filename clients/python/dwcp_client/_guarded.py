@@ -20,10 +20,11 @@ async def post_guarded(
         nodes: Whom to ask.
         write: Its body is a change or has `changes`; its headers are the caller's own guards.
         automatic_key: Used unless the caller has a key. Without any guard of the caller's, a node
-            that cannot honour it gets one attempt without it.
+            that cannot honour it gets the write without it.
         obstacles: More reasons that say so, once the retries have ended.
     """
     assert isinstance(write.body, dict), "changes are JSON"
+    write = replace(write, retries_on=("NotYet",))  # a patch waits for its partition's backlog
     guards = {"Idempotency-Key": automatic_key} if automatic_key else {}
     guards.update(write.headers)
     if not guards:

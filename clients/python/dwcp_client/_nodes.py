@@ -74,6 +74,7 @@ class Request:
         is_idempotent: Retry it even if a node may have applied it.
         passes_silent_node: Send it to another node if one gives no answer. Any answer is final.
         gives_up_on: Reasons that end the retries, unless it may have been applied.
+        retries_on: Reasons which say of this request that it has had no effect.
         waits_for_node: Retry it while no node can be connected to.
         is_stream: Its answer may go on for ever, but not in silence.
         has_confirmations: Keep the lines by which a watch says that it is current.
@@ -94,6 +95,7 @@ class Request:
     is_idempotent: bool = False
     passes_silent_node: bool = False
     gives_up_on: Sequence[str] = ()
+    retries_on: Sequence[str] = ()
     waits_for_node: bool = True
     is_stream: bool = False
     has_confirmations: bool = False
@@ -575,7 +577,7 @@ async def _falls_silent(attempt: _Attempt, task: asyncio.Task[T], silence_s: flo
 
 def _asks_for_retry(request: Request, error: DwcpError) -> bool:
     """Tell whether to try the same address again, which may be a proxy with other nodes."""
-    if error.reason in _BUSY:
+    if error.reason in (*_BUSY, *request.retries_on):
         return True
     if request.body is not None or is_unsent(error):
         return False
