@@ -38,6 +38,9 @@ class KeyCommands:
         self._renewals = asyncio.Semaphore(_CALLS_MAX)
         # A session remembers only its last command, so concurrent writes each take their own.
         self._idle_sessions: defaultdict[str, list[Json]] = defaultdict(list)
+        self._writes: defaultdict[str, asyncio.Semaphore] = defaultdict(  # by key-space
+            lambda: asyncio.Semaphore(_CALLS_MAX)
+        )
 
     async def get(self, key: str) -> KeyValue:
         """Read a key."""
@@ -62,11 +65,11 @@ class KeyCommands:
     async def put(self, key: str, value: Any, expected: int | None, ttl_s: float = 0) -> KeyValue:
         """Write a key, or delete it."""
         command = {"value": value, "expected": expected, "ttl_ms": milliseconds(ttl_s)}
-        return await self.write(key, command, self.send)
+        return await self._write_in_turn(key, command)
 
     async def add(self, key: str, amount: int) -> KeyValue:
         """Add to a whole number."""
-        return await self.write(key, {"add": amount}, self.send)
+        return await self._write_in_turn(key, {"add": amount})
 
     async def renew(self, key: str, version: int, ttl_s: float) -> float:
         """Extend a lease, and return the `time.monotonic` before the attempt that succeeded."""
@@ -116,6 +119,21 @@ class KeyCommands:
         """Return the key with which a request is answered."""
         answer = await self._nodes.ask(request)
         return KeyValue(answer["value"], answer["version"] or 0)
+
+    async def _write_in_turn(self, key: str, command: Json) -> KeyValue:
+        """Queue without a session: a crowd's own would cost a write each, and evict others'."""
+        turn = self._writes[key.partition("/")[0]]
+        wait_s = self._nodes.retry_s or self._nodes.timeout_s
+        try:
+            async with asyncio.timeout(wait_s):
+                await turn.acquire()
+        except TimeoutError:
+            text = f"{key} was not sent: earlier writes of its key-space took over {wait_s:g} s"
+            raise DwcpError("Unreachable", text) from None
+        try:
+            return await self.write(key, command, self.send)
+        finally:
+            turn.release()
 
     async def _open_session(self, space: str) -> Json:
         opened = await self._nodes.ask(self.request(f"/sessions/{segment(space)}", {}))

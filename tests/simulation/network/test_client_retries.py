@@ -35,7 +35,7 @@ class Proxy:
                 "message": "guarded = True: send a header",
             }
             return web.json_response({"error": error}, status=400)
-        if fault == "behind" and "Idempotency-Key" in request.headers:
+        if fault == "backlog" or (fault == "behind" and "Idempotency-Key" in request.headers):
             return web.json_response({"error": {"reason": "NotYet", "message": ""}}, status=503)
         if fault == "forget sessions":
             self.node.agent._group.machine.sessions.clear()
@@ -105,6 +105,33 @@ async def test_a_write_is_not_repeated_where_it_could_count_twice(proxy, faults,
     async with Client([proxy.url] * 2, retry_s=retry_s) as dwcp:
         assert await refusal(dwcp.add("vm", {"/n": 1})) == (reason, True)
         assert await count(dwcp) == 1
+
+
+async def test_a_write_waits_for_a_backlog_as_long_as_it_is_retried(proxy):
+    async with Client(proxy.url) as dwcp:
+        proxy.faults = ["backlog"] * 5
+        await dwcp.add("vm", {"/n": 1})
+        proxy.faults = ["backlog"] * 1_000
+
+        assert await refusal(dwcp.add("vm", {"/n": 1})) == ("NotYet", False)
+        assert await count(dwcp) == 1
+
+
+async def test_a_crowd_of_writes_of_keys_shares_a_few_sessions(proxy):
+    async with Client(proxy.url) as dwcp:
+        await asyncio.gather(*(dwcp.keys.add("jobs/n", 1) for _ in range(200)))
+
+        assert (await dwcp.keys.get("jobs/n")).value == 200
+        assert len(proxy.node.agent._group.machine.sessions) < 100
+
+
+async def test_a_crowd_of_writes_of_keys_fails_about_as_soon_as_one():
+    async with Client(GONE, retry_s=10) as dwcp:
+        began_s = time.monotonic()
+        refusals = await asyncio.gather(*(refusal(dwcp.keys.add("jobs/n", 1)) for _ in range(400)))
+
+        assert set(refusals) == {("Unreachable", False)}
+        assert time.monotonic() - began_s < 25
 
 
 async def test_a_write_that_reached_no_node_is_known_to_be_unapplied():
