@@ -3,17 +3,19 @@
 With `--json` the only result is one JSON object; what people read then goes to stderr.
 """
 
+import contextlib
 import functools
+import io
 import os
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from enum import IntEnum
 from pathlib import Path
 from typing import Any, Final, NoReturn, ParamSpec, TypeVar
 
 import click
 
-from dwcp.cli.literal import LiteralConsole, json_text, styled
+from dwcp.cli.literal import LiteralConsole, json_text, safe_json, styled
 from schemas.errors import ConfigError, DwcpError
 
 P = ParamSpec("P")
@@ -37,6 +39,7 @@ class ExitCode(IntEnum):
 
 FAILED: Final = ExitCode.FAILED.value
 ERROR: Final = ExitCode.ERROR.value
+_BLOCK_CHARACTERS: Final = 1 << 16
 
 console = LiteralConsole()  # results
 progress_console = LiteralConsole(stderr=True)  # progress and errors
@@ -45,6 +48,28 @@ progress_console = LiteralConsole(stderr=True)  # progress and errors
 def emit_json(value: Mapping[str, Any]) -> None:
     """Write the one JSON object of a command, as the last line of stdout."""
     click.echo(json_text(value))
+
+
+@contextlib.contextmanager
+def json_lines() -> Iterator[Callable[[str], None]]:
+    """Give a function that prints a line of a list, in blocks: `click.echo` flushes each time."""
+    block = io.StringIO()
+
+    def flush() -> None:
+        text = block.getvalue()
+        block.seek(0)
+        block.truncate()
+        click.echo(safe_json(text), nl=False)
+
+    def add(line: str) -> None:
+        block.write(f"{line}\n")
+        if block.tell() >= _BLOCK_CHARACTERS:
+            flush()
+
+    try:
+        yield add
+    finally:
+        flush()
 
 
 def fail(error: DwcpError, *, as_json: bool) -> NoReturn:

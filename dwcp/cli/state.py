@@ -8,7 +8,7 @@ import urllib.parse
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import click
 from rich.highlighter import JSONHighlighter
@@ -17,13 +17,22 @@ from rich.table import Table
 from connectors.urls import named_path
 from dwcp.cli.client import access_options, region_options
 from dwcp.cli.kafka_option import kafka_options
-from dwcp.cli.literal import json_text, safe_json, shell_command, styled
-from dwcp.cli.output import console, emit_json, json_option, progress_console, reports_errors
+from dwcp.cli.literal import json_text, shell_command, styled
+from dwcp.cli.output import (
+    console,
+    emit_json,
+    json_lines,
+    json_option,
+    progress_console,
+    reports_errors,
+)
 from dwcp.client.http import NodeAccess, get_json, get_lines, post_json
 from dwcp.client.writes import write_changes
 from schemas.errors import ConfigError, InvalidChangeError
 from schemas.text.arguments import json_or_text
 from schemas.tokens import read_token
+
+_COLOURED_MAX: Final = 20_000  # characters; colouring takes over a second for a megabyte
 
 prefix_option = click.option("--prefix", default="", help="Only entities whose id has this prefix.")
 type_option = click.option("--type", "kind", help="Only entities of this type.")
@@ -89,8 +98,12 @@ def get(entity: str, url: str, access: NodeAccess, *, as_json: bool, **demands: 
     found = asyncio.run(get_json(url, path, access))
     if as_json:
         emit_json(found)
+        return
+    text = json_text(found, indent=2)
+    if len(text) <= _COLOURED_MAX:
+        console.print(JSONHighlighter()(text))
     else:
-        console.print(JSONHighlighter()(json_text(found, indent=2)))
+        click.echo(text)
 
 
 @state.command()
@@ -188,12 +201,13 @@ async def _print_dump(
 ) -> int:
     """Give each document `typed_fields`, by which `dwcp produce` tells a restore from a put."""
     count = 0
-    async with aclosing(lines):
-        async for line in lines:
-            if line.get("document") is not None:
-                line.setdefault("typed_fields", [])
-            click.echo(safe_json(text_of(line)))
-            count += "entity" in line
+    with json_lines() as print_line:
+        async with aclosing(lines):
+            async for line in lines:
+                if line.get("document") is not None:
+                    line.setdefault("typed_fields", [])
+                print_line(text_of(line))
+                count += "entity" in line
     return count
 
 

@@ -1,5 +1,6 @@
 """What all commands have in common: names, contexts, and errors that say what to do."""
 
+import contextlib
 import json
 from pathlib import Path
 from unittest.mock import Mock
@@ -8,7 +9,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from dwcp.cli import main
-from dwcp.cli.output import ERROR
+from dwcp.cli.output import ERROR, json_lines
 from dwcp.config.region import config_problems
 
 
@@ -138,3 +139,16 @@ def test_a_path_that_cannot_be_written_is_no_traceback() -> None:
     found = run("certs", "init", "--dir", "/proc/none", "--json")
     assert found.exit_code == ERROR
     assert "error" in json.loads(found.stdout.splitlines()[-1])
+
+
+def test_a_list_is_printed_in_few_blocks_and_whole_up_to_an_error(monkeypatch):
+    blocks = []
+    monkeypatch.setattr("click.echo", lambda text, **_options: blocks.append(text))
+
+    with contextlib.suppress(OSError), json_lines() as print_line:
+        for number in range(20_000):
+            print_line(f'"{number}\x9b"')
+        raise OSError
+
+    assert "".join(blocks) == "".join(f'"{number}\\u009b"\n' for number in range(20_000))
+    assert 1 < len(blocks) < 10

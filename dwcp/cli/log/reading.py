@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import contextlib
+import json
 import tempfile
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field
@@ -13,7 +14,7 @@ import click
 
 from connectors.private_files import private
 from dwcp.cli.client import asks_node
-from dwcp.cli.output import FAILED, emit_json, progress_console
+from dwcp.cli.output import FAILED, emit_json, json_lines, progress_console
 from dwcp.client.http import NodeAccess
 from dwcp.client.logs import RegionLogs, region_logs
 from dwcp.client.shared import LogEntry
@@ -36,13 +37,14 @@ class _Printout:
     problems: list[str] = field(default_factory=list)
 
     async def add(self, entries: AsyncIterator[LogEntry], **more: int) -> None:
-        while self.count != self.limit and (entry := await anext(entries, None)):
-            row = {**more, **entry._asdict(), "data": base64.b64encode(entry.data).decode()}
-            self.count += 1
-            if self.as_json:
-                self.entries.append(row)
-            else:
-                emit_json(row)
+        with json_lines() as print_line:
+            while self.count != self.limit and (entry := await anext(entries, None)):
+                row = {**more, **entry._asdict(), "data": base64.b64encode(entry.data).decode()}
+                self.count += 1
+                if self.as_json:
+                    self.entries.append(row)
+                else:
+                    print_line(json.dumps(row))
 
 
 @click.command(
