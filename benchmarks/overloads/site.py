@@ -49,10 +49,12 @@ class Model:
         return message
 
     def wrong_count(self, documents: Iterable[tuple[str, Any]]) -> int:
-        """Count the entities that are missing, different or invented."""
-        shown = {entity: one for entity, one in documents if not entity.startswith(f"{TABLE}/")}
-        entities = shown.keys() | self.documents.keys()
-        return sum(shown.get(entity) != self.documents.get(entity) for entity in entities)
+        """Count the entities that are missing, different, invented or repeated."""
+        missing, wrong = dict(self.documents), 0
+        for entity, document in documents:
+            if not entity.startswith(f"{TABLE}/"):
+                wrong += entity not in missing or missing.pop(entity) != document
+        return wrong + len(missing)
 
 
 class Site:
