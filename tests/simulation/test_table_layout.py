@@ -8,13 +8,14 @@ from unittest import mock
 import pytest
 
 from connectors.log import NewRecord
+from connectors.timing import wall_ms
 from schemas.partitioning import partition_of
 from streams.federation.io.levels import Levels
 from streams.state.merged.records import VERSION_HEADER
 from streams.state.tables.io.layouts import OutputLayouts
 from streams.topics import TABLES
 from tests.harness.oracles.key_partitions import java_partition
-from tests.harness.simulated.tables import TOPIC, sites
+from tests.harness.simulated.tables import DAY_MS, HOUR_MS, TOPIC, sites
 
 OUTPUT = TABLES + TOPIC
 KEYS = [f"key-{number}" for number in range(20)]
@@ -65,6 +66,19 @@ async def loaded(input_count, node_count=1, **options):
 async def test_the_output_has_the_input_s_or_the_named_count(input_count, named, wanted):
     async with loaded(input_count, partitions=named) as east:
         assert (partition_count(east), advice(east)) == (wanted, "")
+
+
+async def test_a_record_has_its_row_s_time_also_after_a_rebuild():
+    """Kafka Streams joins in the order of timestamps, so it would miss a row with a later one."""
+    async with loaded(1) as east:
+        now_ms = wall_ms()
+        east.produce("recent", {"n": 1}, age_ms=HOUR_MS)
+        east.produce("old", {"n": 1}, age_ms=10 * DAY_MS)
+        east.cluster.delete(OUTPUT)
+        await east.shows(rows(1) | {"recent": {"n": 1}, "old": {"n": 1}})
+        times_ms = {record.key: record.record_time_ms for record in east.records()}
+        assert times_ms[b"recent"] == now_ms - HOUR_MS
+        assert times_ms[b"old"] == now_ms - now_ms % HOUR_MS - 10 * DAY_MS
 
 
 async def test_nodes_share_the_partitions_and_a_takeover_repeats_no_row():

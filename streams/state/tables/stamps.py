@@ -89,6 +89,11 @@ def is_after(stamp: int, time_ms: int) -> bool:
     return _hour_of(stamp) > _hour(time_ms) if is_old(stamp) else stamp_wall_ms(stamp) > time_ms
 
 
+def written_ms(stamp: int) -> int:
+    """Return the time that a stamp stands for; of an old record, the start of its hour."""
+    return _hour_of(stamp) * _HOUR_MS if is_old(stamp) else stamp_wall_ms(stamp)
+
+
 def row_stamp(timing: Timing, current: Current | None, now_ms: int) -> int | None:
     """Return a record's stamp; None if it must not replace the key's row. `now_ms` is Kafka's."""
     window_ms = _window_ms(now_ms)

@@ -18,6 +18,7 @@ from streams.state.tables.io.output_reader import OutputReader, Reading
 from streams.state.tables.io.row_writer import RowWriter
 from streams.state.tables.marks import split_type
 from streams.state.tables.published import PublishedRows
+from streams.state.tables.stamps import written_ms
 
 
 class RowOutput:
@@ -112,10 +113,18 @@ class RowOutput:
         return entity_id
 
     def records(self, entity_id: str, entity: Entity | None, version: int) -> Sequence[NewRecord]:
-        """See `Output`."""
+        """See `Output`.
+
+        A row's record has the row's time, because Kafka Streams joins in the order of timestamps.
+        A tombstone has the present, from which the wait for its compaction is counted.
+        """
         is_visible = entity is not None and entity.is_visible
         row = self._writer.written(entity) if entity is not None and is_visible else None
-        return self.published.records(entity_id, row, version, self._writer.key_headers(entity))
+        records = self.published.records(entity_id, row, version, self._writer.key_headers(entity))
+        if row and records and entity is not None and (put := entity.version):
+            key, value, headers, _ = records[-1]
+            records[-1] = NewRecord(key, value, headers, written_ms(put.stamp))
+        return records
 
     def note_taken(self, entity_id: str, records: Sequence[NewRecord]) -> None:
         """See `Output`."""
