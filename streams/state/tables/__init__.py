@@ -14,4 +14,8 @@ merges by their stamps. These invariants make the later write win, exactly once:
    overwrite entities that are not ours. `Admission`
 5. A row names the shapes of its key and value, which travel as entities. So a region can publish
    it without the input or its origin's registry. `ShapeCatalog`
+6. A record is stamped above a row with a later time only if offsets prove that a producer appended
+   it after that row was merged. Otherwise a backlog or a mirror's copy undoes later writes. `Looks`
+7. A table keeps all tombstones for its first two weeks, and from then on asks before an old row
+   whose key it lacks. Otherwise a forgotten delete's row returns in silence. `OldRowGate`
 """
