@@ -7,7 +7,7 @@ advances the vector like any other, and comes back as `Rejected`, for the dead l
 
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from functools import cache, partial
+from functools import partial
 from itertools import filterfalse
 from typing import Final, Protocol
 
@@ -110,7 +110,6 @@ class PartitionState:
         compressor: Of those that are overdue.
         agenda: Of the entities that may have garbage.
         overlay: What `shown` applies; set by the partition's owner.
-        keeps_tombstones: Tells whether those of a key-space have to outlast a `horizon`.
         tracker: Applies all changes while our log has hidden records: `rules.unseen`.
     """
 
@@ -138,7 +137,6 @@ class PartitionState:
         self.agenda = Agenda(self.entities, self.buckets)
         self.overlay: Amended | None = None
         self.tracker: Tracker | None = None
-        self.keeps_tombstones: Callable[[PartitionState, int, str], bool] = lambda *_: False
 
     def apply(
         self, event: bytes | None, position: Position, reviewer: Reviewer | None = None
@@ -398,12 +396,19 @@ class PartitionState:
         heard_ms = min((self.heard_ms.get(region, 0) for region in regions), default=0)
         return pack_stamp(max(0, heard_ms - 2 * AGE_MS_MAX))
 
-    def collect(self, bucket: int, regions: Collection[str]) -> None:
-        """Drop the garbage of a bucket; see `horizon` and `streams.state.crdt.collection`."""
+    def collect(
+        self,
+        bucket: int,
+        regions: Collection[str],
+        is_kept: Callable[[str], bool] = lambda _: False,
+    ) -> None:
+        """Drop the garbage of a bucket; see `horizon` and `streams.state.crdt.collection`.
+
+        The tombstones of a key-space that `is_kept` stay.
+        """
         horizon, vector = self.horizon(regions), self.vector
         is_switched = self.has_switched(regions)
         due = self.agenda.due(bucket, horizon)
-        is_kept = cache(partial(self.keeps_tombstones, self, horizon))
         collected = [
             collect(entity, self._horizon_of(entity, horizon), vector, is_switched=is_switched)
             for entity in due

@@ -33,6 +33,7 @@ class StateView:
         watchers: Called with the entities that changed.
         record_watchers: Called with the origin of each new record, and the record.
         erasures: Each tells whether an erasure has removed a write, which Kafka may still hold.
+        tombstone_keepers: Each tells whether a partition needs a key-space's beyond a horizon.
     """
 
     def __init__(
@@ -57,6 +58,7 @@ class StateView:
         self.record_watchers: set[Callable[[str, LogRecord], None]] = set()
         self.renderings = Renderings(self._readable_of, decrypts=opened is not None)
         self.erasures: list[Callable[[LastWrite], bool]] = []
+        self.tombstone_keepers: list[Callable[[PartitionState, int, str], bool]] = []
         self._log = log_
 
     def shown(self, entity: Entity) -> Entity:

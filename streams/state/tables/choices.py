@@ -10,7 +10,7 @@ ARRIVING_MS: Final = 86_400_000  # for the rest of a backlog that a mirror or a 
 VALID_MS: Final = AGE_MS_MAX  # a delete that follows the choice is remembered for longer
 
 
-class Choice(NamedTuple):
+class BacklogChoice(NamedTuple):
     """It holds for what the input had when it was made, so a later backlog asks again.
 
     Attributes:

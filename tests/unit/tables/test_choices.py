@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from streams.state.tables.choices import Choice
+from streams.state.tables.choices import BacklogChoice
 from streams.state.tables.declarations import OldRows
 
 DAY_MS = 86_400_000
-CHOICE = Choice(OldRows.LOAD, 100 * DAY_MS, "id", {0: 10})
+CHOICE = BacklogChoice(OldRows.LOAD, 100 * DAY_MS, "id", {0: 10})
 
 
 @pytest.mark.parametrize(
@@ -24,6 +24,6 @@ CHOICE = Choice(OldRows.LOAD, 100 * DAY_MS, "id", {0: 10})
     ],
 )
 def test_it_covers_what_was_there_or_on_its_way(place, after_days, is_arriving, expected):
-    stored = Choice.from_setting(json.loads(json.dumps(CHOICE._asdict())))
+    stored = BacklogChoice.from_setting(json.loads(json.dumps(CHOICE._asdict())))
     now_ms = CHOICE.chosen_ms + after_days * DAY_MS
     assert stored.of(*place, now_ms, is_arriving=is_arriving) is expected

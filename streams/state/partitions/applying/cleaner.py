@@ -1,5 +1,6 @@
 """Hides a partition's expired entities, and drops what no region needs any more."""
 
+from functools import cache
 from typing import Final
 
 from streams.state.partitions.appending.amender import Amender
@@ -56,4 +57,10 @@ class PartitionCleaner:
         # Some garbage counts in the fingerprint, so all regions must drop it alike.
         garbage = GarbageSweep(self._view.region, self._state, self._amender.amending)
         garbage.sweep(bucket, origins, neighbours)
-        self._state.collect(bucket, origins)
+        horizon, keepers = self._state.horizon(origins), self._view.tombstone_keepers
+
+        @cache
+        def is_kept(key_space: str) -> bool:
+            return any(keeps(self._state, horizon, key_space) for keeps in keepers)
+
+        self._state.collect(bucket, origins, is_kept)

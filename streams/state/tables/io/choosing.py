@@ -7,7 +7,7 @@ from connectors.timing import wall_ms
 from schemas.errors import LogError
 from streams.settings_keys import SettingPrefix
 from streams.settings_topic import SettingsView
-from streams.state.tables.choices import Choice
+from streams.state.tables.choices import BacklogChoice
 from streams.state.tables.declarations import OldRows
 
 PREFIX: Final = SettingPrefix.TABLE_OLD_ROWS
@@ -23,12 +23,12 @@ class Choices:
     def __init__(self, settings: SettingsView) -> None:
         self.in_files: Mapping[str, OldRows] = {}
         self._settings = settings
-        self._stored: dict[str, Choice] = {}
+        self._stored: dict[str, BacklogChoice] = {}
         settings.subscribe(PREFIX, self._on_setting, self._stored.clear)
 
-    def of(self, topic: str) -> Choice:
+    def of(self, topic: str) -> BacklogChoice:
         """Return a table's last choice."""
-        return self._stored.get(topic) or Choice()
+        return self._stored.get(topic) or BacklogChoice()
 
     async def choose(self, topic: str, old_rows: OldRows) -> None:
         """Store a choice for all that a table's input holds now."""
@@ -43,7 +43,7 @@ class Choices:
                 raise bounds
             ends[number] = bounds.high_watermark
         in_file = self.in_files.get(topic, OldRows.ASK)
-        choice = Choice(old_rows, wall_ms(), info.topic_id if info else "", ends, in_file)
+        choice = BacklogChoice(old_rows, wall_ms(), info.topic_id if info else "", ends, in_file)
         await self._settings.save({PREFIX + topic: choice._asdict()})
 
     async def follow_files(self, topic: str) -> None:
@@ -56,4 +56,4 @@ class Choices:
         if value is None:
             self._stored.pop(topic, None)
         else:
-            self._stored[topic] = Choice.from_setting(value)
+            self._stored[topic] = BacklogChoice.from_setting(value)

@@ -12,7 +12,7 @@ from schemas.errors import LogError
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.key_spaces import KeySpaceListeners
 from streams.state.tables.io.partition import TablePartition
-from streams.state.tables.io.stamper import InputRow, Order
+from streams.state.tables.io.stamper import AppendOrder, InputRow
 from streams.state.tables.looks import Looks, Merged
 
 log = structlog.get_logger(__name__)
@@ -68,9 +68,9 @@ class Lookout:
                 await changed.wait()
                 changed.clear()
 
-    async def order_of(self, rows: Mapping[int, Sequence[InputRow]]) -> Order | None:
+    async def order_of(self, rows: Mapping[int, Sequence[InputRow]]) -> AppendOrder | None:
         """Return what is known of a fetch's rows, given by state partition; None if nothing."""
-        context, order = self._context, Order(self._looks)
+        context, order = self._context, AppendOrder(self._looks)
         if not context.is_copy(self._topic):
             return order
         if not any(one.has_follower(rows[n], order) for n, one in self._partitions.items()):

@@ -25,7 +25,7 @@ from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.store import TABLE_INPUT_NOTE
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.old_rows import OldRowGate, RowAges
-from streams.state.tables.io.stamper import InputRow, Order, Stamper
+from streams.state.tables.io.stamper import AppendOrder, InputRow, Stamper
 from streams.state.tables.positions import InputNote, Position
 from streams.state.tables.rows import state_records
 from streams.state.tables.tombstone_times import EventTime
@@ -127,7 +127,7 @@ class TablePartition:
         ends: Mapping[int, int],
         fetched_ends: Mapping[int, EpochOffset],
         events: Mapping[int, EventTime | None],
-        order: Order | None = None,
+        order: AppendOrder | None = None,
     ) -> int:
         """Commit all rows that the input's partitions have for this one, up to `ends`.
 
@@ -160,7 +160,7 @@ class TablePartition:
             self.note = note
         return stamped.late_count
 
-    def has_follower(self, rows: Iterable[InputRow], order: Order) -> bool:
+    def has_follower(self, rows: Iterable[InputRow], order: AppendOrder) -> bool:
         """Tell whether one of some rows follows a row with a later time."""
         return any(map(self._stamper(wall_ms(), order).is_follower, rows))
 
@@ -262,5 +262,5 @@ class TablePartition:
     def _stored_note(self) -> InputNote:
         return InputNote.decode(self.owned.notes.get(self._note_name))
 
-    def _stamper(self, now_ms: int, order: Order | None = None) -> Stamper:
+    def _stamper(self, now_ms: int, order: AppendOrder | None = None) -> Stamper:
         return Stamper(self._context, self._topic, self.owned.state, self.note, now_ms, order)

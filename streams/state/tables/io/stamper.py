@@ -50,7 +50,7 @@ class InputRow(NamedTuple):
     is_overdue: bool = False
 
 
-class Order(NamedTuple):
+class AppendOrder(NamedTuple):
     """What is known of when the records of a fetch were appended.
 
     Attributes:
@@ -77,7 +77,7 @@ class Stamper:
         state: PartitionState,
         note: InputNote,
         now_ms: int,
-        order: Order | None,
+        order: AppendOrder | None,
     ) -> None:
         self.changes: dict[str, StateChange] = {}
         self.old: dict[str, OldRow] = {}

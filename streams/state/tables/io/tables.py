@@ -54,6 +54,7 @@ class Tables:
         settings.subscribe(catalog.PREFIX, self._on_shape, self._forget_shapes)
         settings.subscribe(admission.PREFIX, lambda _name, _verdict: self._changed.set())
         context.manager.context.guards.append(OldRowGuard(context))
+        context.manager.view.tombstone_keepers.append(is_young_table)
 
     def declared(self) -> dict[str, set[Table]]:
         """Return the declarations of each topic; several contradict each other."""
@@ -72,8 +73,6 @@ class Tables:
 
     def follow_partitions(self) -> None:
         """Follow a change of the partitions that the node holds."""
-        for owned in self.context.manager.active.values():  # a table may be added here later
-            owned.state.keeps_tombstones = is_young_table
         self._follow_held()
         self._changed.set()
 
