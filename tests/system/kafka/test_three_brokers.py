@@ -1,15 +1,10 @@
 """What needs several brokers: racks, and the replication factor that no setting gives."""
 
 import asyncio
-import os
-import shlex
 
 import pytest
 from structlog.testing import capture_logs
 
-from connectors.embedded.java import find_java
-from connectors.embedded.launch import fetched_jars
-from connectors.embedded.settings import tool_command
 from connectors.kafka.admin.reassignment import reassign_command
 from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord, TopicSpec
@@ -17,7 +12,8 @@ from dwcp.config.region import RegionConfig
 from dwcp.node.preparation import prepare_topics
 from streams.topics import TopicSettings, topic_specs
 from tests.harness.kafka import unique_topic
-from tests.harness.kafka_versions import DEFAULT_KAFKA, HAS_ZOOKEEPER
+from tests.harness.kafka_tools import run_kafka_tools
+from tests.harness.kafka_versions import HAS_ZOOKEEPER
 from tests.harness.regions import running
 from tests.harness.servers import on_server_loop
 from tests.harness.three_brokers import ThreeBrokers
@@ -27,10 +23,6 @@ pytestmark = [
     pytest.mark.timeout(300),
     pytest.mark.skipif(HAS_ZOOKEEPER, reason="these brokers are their own KRaft controllers"),
 ]
-TOOLS = {
-    "kafka-reassign-partitions.sh": "reassign.ReassignPartitionsCommand",
-    "kafka-configs.sh": "ConfigCommand",
-}
 
 
 @pytest.fixture(scope="module")
@@ -68,20 +60,13 @@ async def test_every_partition_is_read_from_the_broker_in_our_rack(kafka):
 
 @pytest.mark.long
 async def test_kafkas_own_tools_take_the_command_that_adds_replicas(kafka, tmp_path):
-    java, jars = find_java(), await fetched_jars(DEFAULT_KAFKA)
-    for script, name in TOOLS.items():
-        tool = shlex.join(tool_command(java, jars, name, DEFAULT_KAFKA))
-        (tmp_path / script).write_text(f'#!/bin/sh\nexec {tool} "$@"\n')
-        (tmp_path / script).chmod(0o700)
     single, pair = names = [unique_topic("single"), unique_topic("pair")]
     async with KafkaLog({"bootstrap_servers": kafka.bootstrap}) as log:
         weak = TopicSpec(single, 3, 1, {"min.insync.replicas": "1"})
         await log.create_topics([weak, TopicSpec(pair, 2, 2)])
         command = reassign_command(await log.replica_layout(names), names, 3, kafka.bootstrap)
 
-        environment = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
-        shell = await asyncio.create_subprocess_shell(command, env=environment)
-        assert await shell.wait() == 0
+        await run_kafka_tools(command, tmp_path)
 
         async def is_safe():
             settings = (await log.inspect_topics([single]))[single].effective_settings
