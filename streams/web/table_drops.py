@@ -7,7 +7,7 @@ from aiohttp import web
 
 from streams.links.io.queries import Queries
 from streams.state.tables.declarations import Table
-from streams.state.tables.io.clearing import Clearing, Regions
+from streams.state.tables.io.clearing import Clearing, OtherRegions
 from streams.state.tables.io.dropping import STEP_S, Dropping
 from streams.state.tables.io.tables import Tables
 from streams.state.tables.remains import NodeRemains
@@ -21,7 +21,11 @@ from streams.web.tables import checked_topic
 
 
 def add_routes(
-    app: web.Application, tables: Tables, regions: Regions, queries: Queries, forwarder: Forwarder
+    app: web.Application,
+    tables: Tables,
+    regions: OtherRegions,
+    queries: Queries,
+    forwarder: Forwarder,
 ) -> Clearing:
     """Add the routes, and return this node's share of the work."""
     clearing = Clearing(tables, regions)
@@ -30,7 +34,7 @@ def add_routes(
         others, _ = await forwarder.survey(api.SHOW_REMAINS, {"topic": topic}, within_s=STEP_S)
         return [await clearing.remains(topic), *cast("list[NodeRemains]", others)]
 
-    async def show_remains(call: Call[api.RemainsQuery]) -> dict[str, Any]:
+    async def show_remains(call: Call[api.TableRemainsQuery]) -> dict[str, Any]:
         return {**await clearing.remains(checked_topic(call.query.topic))}
 
     bind(app, api.SHOW_REMAINS, show_remains)

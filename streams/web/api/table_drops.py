@@ -10,7 +10,7 @@ from streams.web.api.operation import Answer, DryRun, Operation, refusal
 from streams.web.api.tables import NamedTable
 
 
-class RemainsQuery(Query):
+class TableRemainsQuery(Query):
     """Whose remains a node's partitions are asked for."""
 
     topic: str
@@ -55,7 +55,7 @@ SHOW_REMAINS: Final = Operation(
     "GET",
     "/tables/remains",
     "What this node's partitions have of a table, for the node that drops it",
-    query=RemainsQuery,
+    query=TableRemainsQuery,
     answers={200: Answer()},
     is_published=False,
 )

@@ -30,7 +30,7 @@ DROP_PREFIX: Final = SettingPrefix.TABLE_DROP
 STEP_ENTITIES: Final = 2_000  # in one turn of the event loop, and in one transaction
 
 
-class Regions(Protocol):
+class OtherRegions(Protocol):
     """What a drop has to know about the other regions; an erasure needs the same."""
 
     def counted(self) -> frozenset[str]:
@@ -55,7 +55,7 @@ def follow_drops(context: TableContext) -> None:
 class Clearing:
     """A node's share of the drops of its region. Its coroutines raise `DwcpError`."""
 
-    def __init__(self, tables: Tables, regions: Regions) -> None:
+    def __init__(self, tables: Tables, regions: OtherRegions) -> None:
         self._tables = tables
         self._context = tables.context
         self._regions = regions
@@ -131,7 +131,7 @@ class Clearing:
         if _has_note(topic, owned) and self._context.drops.get(topic) == drop:
             await owned.notes.store(TABLE_INPUT_NOTE + topic, InputNote().encode())
         if self._emptied.get((topic, owned.number)) != drop:
-            await empty_output(self._context.manager.context.log, topic, owned)
+            await empty_output(self._context, topic, owned)
             self._emptied[topic, owned.number] = drop
 
     async def _delete(self, entities: Iterable[Entity], drop: Drop, owned: OwnedPartition) -> None:

@@ -24,7 +24,7 @@ from streams.settings_keys import SettingPrefix
 from streams.settings_topic import load_settings
 from streams.state.tables.declarations import Table, check_topic
 from streams.state.tables.drops import Drop, DropStage
-from streams.state.tables.io.clearing import DROP_PREFIX, Regions
+from streams.state.tables.io.clearing import DROP_PREFIX, OtherRegions
 from streams.state.tables.io.tables import Tables
 from streams.state.tables.remains import NodeRemains, RegionRemains, Remains
 
@@ -66,7 +66,7 @@ class Dropping:
     def __init__(
         self,
         tables: Tables,
-        regions: Regions,
+        regions: OtherRegions,
         queries: Queries,
         ask_nodes: Callable[[str], Awaitable[list[NodeRemains]]],
     ) -> None:

@@ -9,8 +9,7 @@ from connectors.log import Log, NewRecord, TopicDescription
 from connectors.records import records_until
 from streams.state.merged.records import VERSION_HEADER, version_of
 from streams.state.partitions.owning.partition import OwnedPartition
-from streams.state.snapshots.format import MergedNote
-from streams.state.snapshots.store import TABLE_OUTPUT_NOTE
+from streams.state.tables.io.context import TableContext
 from streams.state.tables.marks import KEY_HEADERS
 from streams.state.tables.rows import entity_id_in, row_header
 from streams.topics import TABLES
@@ -18,12 +17,14 @@ from streams.topics import TABLES
 TOMBSTONES_AT_ONCE: Final = 500
 
 
-async def empty_output(log: Log, topic: str, owned: OwnedPartition) -> None:
-    """Empty a state partition's share of the output, if that is ours; raises `LogError`."""
-    output = TABLES + topic
-    note = MergedNote.decode((owned.notes.get(TABLE_OUTPUT_NOTE + topic) or "").encode())
+async def empty_output(context: TableContext, topic: str, owned: OwnedPartition) -> None:
+    """Empty a state partition's share of the output; raises `LogError`.
+
+    Another application's records stay. A mirror topic gets the tombstones of its source.
+    """
+    log, output = context.manager.context.log, TABLES + topic
     found = (await log.inspect_topics([output])).get(output)
-    if not isinstance(found, TopicDescription) or found.info.topic_id != note.topic_id:
+    if not isinstance(found, TopicDescription) or context.is_copy(output):
         return
     for number in range(owned.number, found.info.partition_count, owned.state.partition_count):
         tombstones = await _tombstones(log, output, number)
