@@ -123,6 +123,7 @@ UNNAMED = {
 }
 
 
+@pytest.mark.long_except("Longs with a known id", "text that is JSON")
 @pytest.mark.parametrize("case", UNNAMED)
 async def test_a_format_is_never_guessed(east, case):
     records, option = UNNAMED[case]
@@ -176,6 +177,7 @@ async def test_formats_that_give_a_key_two_ids_are_refused(pair):
         await shows(site, rows | {b"k9": b"{}"})
 
 
+@pytest.mark.long_except("value")
 @pytest.mark.parametrize("part", ["key", "value"])
 async def test_a_row_of_bytes_is_never_converted(pair, part):
     east, west = pair

@@ -100,7 +100,7 @@ async def test_add_fails_until_a_record_can_be_read(east):
 
     east.produce("c", {})
     await run(east, "table add orders")
-    await run(east, "table add orders --envelope debezium", 1)
+    await run(east, "table add orders --envelope debezium --dry-run", 3)
 
 
 async def test_echoes_are_counted(east):

@@ -29,8 +29,9 @@ from streams.state.tables.formats.readings import (
 from streams.state.tables.formats.shapes import TEXT, Encoding, Shape, Trait, shape_of
 
 ANY_VALUE: Final = "…"  # in the form of keys
+SPELLED: Final = frozenset({Encoding.JSON, Encoding.CONNECT, Encoding.AVRO})
+"""The encodings in which one key can be written in several ways."""
 
-_SPELLED: Final = frozenset({Encoding.JSON, Encoding.CONNECT, Encoding.AVRO})
 _SIMPLE_OBJECT: Final = re.compile(  # of integers and strings without escapes, evenly spaced
     rb'\{"\w+":( ?)%b(?:,\1"\w+":\1%b)*\}' % ((rb'(?:0|-?[1-9]\d*|"[ !#-[\]-~]*")',) * 2)
 )
@@ -96,7 +97,7 @@ def spelling_of(data: bytes, headers: Headers, text: str, shape: Shape) -> bytes
 
     For example, a shape remembers the spaces of `{"id": 1}`, but not those of `{ "id" : 1 }`.
     """
-    if shape.encoding not in _SPELLED:
+    if shape.encoding not in SPELLED:
         return None
     if _SIMPLE_OBJECT.fullmatch(data) and data.count(b'":') == len(shape.members or ()):
         return None  # as most keys, which are thus not written here

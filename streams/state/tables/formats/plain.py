@@ -27,24 +27,27 @@ _START, _END = '{"value":"', '"}'
 
 def read_key(data: bytes, shape: Shape) -> tuple[str, Shape]:
     """Return the text of a key, and its shape; raises `WrongFormatError`."""
+    if len(data) == _NUMBER_BYTES.get(shape.encoding):
+        return str(int.from_bytes(data, signed=True)), shape
     if shape.encoding is Encoding.BYTES:
         return data.hex(), shape
     text = str(_read(data, shape, "key"))
     # Most strings have the same text without a named format, so such regions can share the table.
-    is_usual = shape.encoding is Encoding.STRING and text >= " " and text[0] != "{"
+    is_usual = text >= " " and text[0] != "{"
     return text, TEXT if is_usual else shape
 
 
 def write_key(text: str, shape: Shape) -> bytes:
     """Return the key with exactly this text; raises `MisfitError`."""
     try:
-        if shape.encoding is Encoding.BYTES:
-            data = bytes.fromhex(text)
-        else:
-            data = _write(text if shape.encoding is Encoding.STRING else int(text), shape)
-        if read_key(data, shape)[0] == text:  # else "017" would share the key of "17"
+        if size := _NUMBER_BYTES.get(shape.encoding):
+            if str(number := int(text)) == text:  # else "017" would share the key of "17"
+                return number.to_bytes(size, signed=True)
+        elif shape.encoding is Encoding.STRING:
+            return text.encode()
+        elif (data := bytes.fromhex(text)).hex() == text:
             return data
-    except ValueError:
+    except (OverflowError, ValueError):
         pass
     raise _misfit(shape)
 

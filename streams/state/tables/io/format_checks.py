@@ -73,17 +73,19 @@ class FormatChecks:
         """
         stride = len(records) // SAMPLES_MAX + 1
         refusals = []
-        for part in filter(self._is_unproven, Part):
+        for part in Part if needs_row else filter(self._is_unproven, Part):
             samples = [one for one in records[::stride] if _data_of(one, part) is not None]
-            if await self._may_be_longs(part, samples):
+            is_unproven = self._is_unproven(part)
+            if is_unproven and await self._may_be_longs(part, samples):
                 refusals.append(
                     f"its {part}s have 8 bytes, and may be numbers or begin with a schema id: give "
                     f"--{part}-format long, or else avro or protobuf"
                 )
                 continue
             outcomes = [await self._outcome(reader, part, one) for one in samples]
-            refusals.append(self._doubt(part, samples, outcomes, needs_row=needs_row))
-            if part is Part.KEY and not refusals[-1]:
+            doubt = self._doubt(part, samples, outcomes) if is_unproven else ""
+            refusals.append(doubt or (_failure(part, outcomes) if needs_row else ""))
+            if part is Part.KEY and is_unproven and not refusals[-1]:
                 self._check_clash([one for one in outcomes if isinstance(one, Shape)])
         if any(refusals):
             raise TableError("; ".join(filter(None, refusals)))
@@ -115,15 +117,9 @@ class FormatChecks:
             return error
 
     def _doubt(
-        self,
-        part: Part,
-        samples: Sequence[LogRecord],
-        outcomes: Sequence[_Outcome | None],
-        *,
-        needs_row: bool,
+        self, part: Part, samples: Sequence[LogRecord], outcomes: Sequence[_Outcome | None]
     ) -> str:
-        errors = [one for one in outcomes if isinstance(one, DwcpError)]
-        doubts = [safe_text(one) for one in errors if isinstance(one, WrongFormatError)]
+        doubts = [safe_text(one) for one in outcomes if isinstance(one, WrongFormatError)]
         if part is Part.VALUE and self._formats[part] is DataFormat.AUTO:
             doubts += [
                 "its values, such as true or 17, may be JSON or text: give --value-format json or "
@@ -132,14 +128,7 @@ class FormatChecks:
                 if isinstance(one, Shape) and one.encoding is Encoding.JSON
                 if is_bare_scalar(record.value or b"")
             ]
-        if 2 * len(doubts) > len(samples):
-            return doubts[0]
-        if needs_row and errors and len(errors) == len(samples):
-            cause = safe_text(errors[0])
-            if isinstance(errors[0], SchemaRegistryError):
-                cause = f"the registry does not give its schema ({cause})"
-            return f"no sampled {part} can be read: {cause}"
-        return ""
+        return doubts[0] if 2 * len(doubts) > len(samples) else ""
 
     def _check_clash(self, shapes: Sequence[Shape]) -> None:
         if not shapes:
@@ -158,6 +147,17 @@ class FormatChecks:
             if first := next(filter(None, types), None):
                 names.add(first.key)
         return names
+
+
+def _failure(part: Part, outcomes: Sequence[_Outcome | None]) -> str:
+    """Say why no sample can be read; empty if one can, or there is none."""
+    errors = [one for one in outcomes if isinstance(one, DwcpError)]
+    if not errors or len(errors) < len(outcomes):
+        return ""
+    cause = safe_text(errors[0])
+    if isinstance(errors[0], SchemaRegistryError):
+        cause = f"the registry does not give its schema ({cause})"
+    return f"no sampled {part} can be read: {cause}"
 
 
 def _data_of(record: LogRecord, part: Part) -> bytes | None:

@@ -27,11 +27,11 @@ from schemas.partitioning import partition_of
 from schemas.writer_schemas import WriterSchema
 from streams.state.records.dead_letters import Place
 from streams.state.tables.declarations import EVENTS_TEXT, Envelope, Table
-from streams.state.tables.formats import TEXT, Shape, plain, read_content, read_key, read_source
+from streams.state.tables.formats import Shape, plain, read_content, read_key, read_source
 from streams.state.tables.formats.debezium import EventSource
 from streams.state.tables.formats.errors import WrongFormatError
 from streams.state.tables.formats.foreign import blaming_long
-from streams.state.tables.formats.keys import spelling_of
+from streams.state.tables.formats.keys import SPELLED, spelling_of
 from streams.state.tables.formats.shapes import Encoding
 from streams.state.tables.formats.unwrapped import unwrapped_source
 from streams.state.tables.formats.values import Content, is_event_row
@@ -237,7 +237,7 @@ class RowReader:
             await self._note_shape(Part.VALUE, value_shape, record)
         value_name = "" if value_shape is None else value_shape.name
         row = Row(entity_id, entity_type_of(key_shape.name, value_name), document)
-        if record.headers or key_shape is not TEXT:
+        if record.headers or key_shape.encoding in SPELLED:
             row = self._marked(row, record, key_shape, value_shape)
         return row, source
 
