@@ -220,6 +220,23 @@ async def test_a_replaced_coordinator_does_not_hide_a_successor(broker, node, st
     assert isinstance(results[2], WriterFencedError | OutcomeUnknownError)
 
 
+async def test_in_a_keyed_topic_a_successor_waits_for_a_transaction_in_any_partition(broker, node):
+    def write_to_0(number):
+        append = Append(STATE, 0, [NewRecord(None, b"c")])
+        return node.shared.append_once(node.writers[number], number, [append])
+
+    writing = await hold(broker, "EndTxn", asyncio.gather(*map(write_to_0, (1, 2))))
+    taking = asyncio.ensure_future(Node(broker).shared.take_over(2, len(PARTITIONS)))
+    await pause_s(0.3)
+    assert not taking.done()
+    broker.holding = 0
+
+    await taking
+
+    assert await writing == [[[4]], [[5]]]
+    assert await broker.decided(0) == [*"abcc"]
+
+
 async def test_a_zombie_cannot_share_through_a_new_writer(broker, node):
     broker.replace_coordinator("dwcp-a-2")
     await Node(broker).take(2)

@@ -10,8 +10,8 @@ from schemas.errors import SchemaRegistryError
 from schemas.safe_text import safe_text
 from streams.state.crdt.entity import Entity
 from streams.state.merged.comparison import Comparison
-from streams.state.merged.layout import Layout
-from streams.state.merged.output import Contents, LeftOutError
+from streams.state.merged.layout import TopicLayout
+from streams.state.merged.output import LeftOutError, ReadContents
 from streams.state.merged.records import (
     document_text,
     encode_value,
@@ -76,11 +76,11 @@ class EntityOutput:
         if self._framing is not None:
             self._schema_id = await self._framing.confirmed_id()
 
-    async def prepare(self, spec: TopicSpec, waited_s: float) -> Layout:
+    async def prepare(self, spec: TopicSpec, waited_s: float) -> TopicLayout:
         """See `Output`."""
         del waited_s
         await prepare_topic(self._log, spec, self.note)
-        return Layout((await self._log.topic_ids([MERGED]))[MERGED])
+        return TopicLayout((await self._log.topic_ids([MERGED]))[MERGED])
 
     async def confirm(self) -> None:
         """See `Output`."""
@@ -104,7 +104,9 @@ class EntityOutput:
         finally:
             listeners.remove(on_changed)
 
-    async def read(self, layout: Layout, bounds: Mapping[int, PartitionOffsets]) -> Contents:
+    async def read(
+        self, layout: TopicLayout, bounds: Mapping[int, PartitionOffsets]
+    ) -> ReadContents:
         """See `Output`."""
         number, topic_id = self._owned.number, layout.topic_id
         own, comparison = bounds[number], self._take_prepared()
@@ -114,7 +116,9 @@ class EntityOutput:
         self._comparison = comparison
         read = comparison.contents
         deletes = {number: read.last_delete} if read.last_delete else {}
-        return Contents(read.highest_version, read.has_foreign_records, deletes, read.next_offset)
+        return ReadContents(
+            read.highest_version, read.has_foreign_records, deletes, read.next_offset
+        )
 
     async def outdated_ids(self) -> Iterable[str]:
         """See `Output`."""

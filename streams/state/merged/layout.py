@@ -22,7 +22,7 @@ from schemas.partitioning import murmur2
 KEYED_VERSION_DIGITS: Final = 17
 
 
-class Layout(NamedTuple):
+class TopicLayout(NamedTuple):
     """The layout of one topic.
 
     Attributes:

@@ -7,7 +7,7 @@ from typing import NamedTuple, Protocol
 from connectors.log import LogRecord, NewRecord, PartitionOffsets, TopicSpec
 from schemas.errors import DwcpError
 from streams.state.crdt.entity import Entity
-from streams.state.merged.layout import Layout
+from streams.state.merged.layout import TopicLayout
 from streams.state.snapshots.format import MergedNote
 
 
@@ -22,7 +22,7 @@ class Delete(NamedTuple):
     time_s: float
 
 
-class Contents(NamedTuple):
+class ReadContents(NamedTuple):
     """What was read of one publisher's records; see `TopicContents`.
 
     Attributes:
@@ -61,7 +61,7 @@ class Output(Protocol):
         """Begin an attempt."""
         ...
 
-    async def prepare(self, spec: TopicSpec, waited_s: float) -> Layout | None:
+    async def prepare(self, spec: TopicSpec, waited_s: float) -> TopicLayout | None:
         """Create or check the topic; None while it is unknown how many partitions it needs.
 
         Args:
@@ -82,7 +82,9 @@ class Output(Protocol):
         """Report each entity whose records may have to change, during a block."""
         ...
 
-    async def read(self, layout: Layout, bounds: Mapping[int, PartitionOffsets]) -> Contents:
+    async def read(
+        self, layout: TopicLayout, bounds: Mapping[int, PartitionOffsets]
+    ) -> ReadContents:
         """Read these partitions to their ends. In a keyed topic, also `doubt` the stray keys."""
         ...
 

@@ -1,7 +1,7 @@
 """Keeps a compacted topic equal to the entities of one partition that this node holds.
 
 The topic is `dwcp.merged` or the output of a table. An `Output` says what its records are, and a
-`Layout` where they stand.
+`TopicLayout` where they stand.
 
 Nothing is queued. Applying only notes the ids that changed, and each round writes the entities as
 they are then. After any failure all is forgotten: the next attempt compares the topic with the
@@ -39,12 +39,12 @@ from connectors.shared_transactions import SharedTransactions
 from connectors.timing import now_s, wait_for_event
 from schemas.errors import DwcpError, LogError, LogUnavailableError, WriterFencedError
 from streams.cleanup_times import compaction_s
-from streams.state.merged.layout import Layout
-from streams.state.merged.output import Contents, Delete, LeftOutError, Output
+from streams.state.merged.layout import TopicLayout
+from streams.state.merged.output import Delete, LeftOutError, Output, ReadContents
 from streams.state.merged.records import RESERVED_VERSIONS, home_of
 from streams.state.merged.rounds import Rounds
 from streams.state.merged.takeover import POLL_S, WAIT_S, catch_up, check_not_foreign, foreign_error
-from streams.state.merged.watches import Bounds, KeyedWatch, OwnPartitionWatch, Watch
+from streams.state.merged.watches import Bounds, KeyedWatch, OwnPartitionWatch, TopicWatch
 from streams.state.partitions.lifecycle import Phase
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.format import MergedNote
@@ -114,7 +114,7 @@ class MergedPublisher:
         self.is_filled = False
         self.behind_since_s: float | None = asyncio.get_running_loop().time()
         self.left_out: dict[str, str] = {}
-        self.layout = Layout("")
+        self.layout = TopicLayout("")
         self._shared = shared
         self._log = shared.log
         self._partition = owned.number
@@ -130,7 +130,7 @@ class MergedPublisher:
 
     @property
     def misplaced(self) -> int | None:
-        """See `Watch`."""
+        """See `TopicWatch`."""
         return self._watch.misplaced
 
     async def run(self) -> None:
@@ -171,9 +171,9 @@ class MergedPublisher:
             self._shared.transactions.release(self._partition)
             await writer.close()
 
-    async def _await_layout(self) -> Layout:
+    async def _await_layout(self) -> TopicLayout:
         """Wait until the topic can be created. While there are no entities, nothing is amiss."""
-        self.layout = Layout("")
+        self.layout = TopicLayout("")
         with self._following():
             self.retries.clear()
             self.behind_since_s = None
@@ -188,7 +188,7 @@ class MergedPublisher:
                     self.behind_since_s = self.behind_since_s or now_s()
                     return layout
 
-    def _new_watch(self) -> Watch:
+    def _new_watch(self) -> TopicWatch:
         shared = self._shared
         common = (self._log, shared.rounds, shared.id_prefix, self.layout, self._partition)
         if self.layout.key_partitions:
@@ -235,7 +235,7 @@ class MergedPublisher:
             for entity_id in await self.output.outdated_ids():
                 self._on_changed(entity_id)
 
-    async def _doubt_aborted(self, contents: Contents, bounds: Bounds) -> int | None:
+    async def _doubt_aborted(self, contents: ReadContents, bounds: Bounds) -> int | None:
         """Doubt the keys after our partition's last committed record; return where they begin."""
         start, _, end, _ = bounds[self._partition]
         aborted_from, note = contents.next_offset, self._note

@@ -95,7 +95,7 @@ def home_of(entity_id: str, partition_count: int) -> int | None:
 def version_of(headers: Iterable[tuple[str, bytes]]) -> int | None:
     """Return the version in a record's headers; None if DWCP did not write the record."""
     for name, value in headers:
-        digits = value.removeprefix(b"0")  # see `Layout.version_format`
+        digits = value.removeprefix(b"0")  # see `TopicLayout.version_format`
         if name == VERSION_HEADER and value.isdigit() and len(digits) <= _VERSION_DIGITS_MAX:
             return int(value)
     return None

@@ -18,8 +18,8 @@ from connectors.log import (
 )
 from connectors.shared_transactions import SharedTransactions
 from schemas.errors import LogError, LogUnavailableError
-from streams.state.merged.layout import Layout
-from streams.state.merged.output import Contents
+from streams.state.merged.layout import TopicLayout
+from streams.state.merged.output import ReadContents
 from streams.state.merged.records import version_of
 from streams.state.merged.rounds import Rounds, TopicCheck
 from streams.state.merged.takeover import POLL_S
@@ -31,14 +31,16 @@ OTHERS_S: Final = 3.0  # for the transactions that other publishers have open at
 Bounds = Mapping[int, PartitionOffsets]
 
 
-class Watch(abc.ABC):
+class TopicWatch(abc.ABC):
     """Of one attempt of one publisher. It raises `LogError` if the topic must be compared anew.
 
     Attributes:
         misplaced: A partition in which another producer has put a key that belongs elsewhere.
     """
 
-    def __init__(self, log_: Log, rounds: Rounds, id_prefix: str, layout: Layout, own: int) -> None:
+    def __init__(
+        self, log_: Log, rounds: Rounds, id_prefix: str, layout: TopicLayout, own: int
+    ) -> None:
         self.misplaced: int | None = None
         self._log = log_
         self._rounds = rounds
@@ -54,7 +56,7 @@ class Watch(abc.ABC):
         """Return the partitions' bounds, once nothing before their ends is undecided."""
 
     @abc.abstractmethod
-    def note_read(self, contents: Contents) -> None:
+    def note_read(self, contents: ReadContents) -> None:
         """Take what was read up to those ends."""
 
     def note_written(self, append: Append, offsets: Sequence[int]) -> None:
@@ -113,7 +115,7 @@ class Watch(abc.ABC):
         return LogUnavailableError(f"{self._topic}/{number} has lost records, and is filled again")
 
 
-class OwnPartitionWatch(Watch):
+class OwnPartitionWatch(TopicWatch):
     """For a partition that has one publisher.
 
     Another producer's records show as offsets that our records and commit markers do not account
@@ -125,7 +127,7 @@ class OwnPartitionWatch(Watch):
         log_: Log,
         rounds: Rounds,
         id_prefix: str,
-        layout: Layout,
+        layout: TopicLayout,
         own: int,
         transactions: SharedTransactions,
     ) -> None:
@@ -136,18 +138,18 @@ class OwnPartitionWatch(Watch):
         self._uncommitted = range(0)  # at the last check
 
     async def begin(self) -> Bounds:
-        """See `Watch`."""
+        """See `TopicWatch`."""
         bounds = await self._bounds()
         await self._accept(bounds, bounds)
         end = bounds[self._own].high_watermark
         self._unchecked = range(end, end)
         return bounds
 
-    def note_read(self, contents: Contents) -> None:
-        """See `Watch`. The offsets tell all that is needed."""
+    def note_read(self, contents: ReadContents) -> None:
+        """See `TopicWatch`. The offsets tell all that is needed."""
 
     def note_written(self, append: Append, offsets: Sequence[int]) -> None:
-        """See `Watch`."""
+        """See `TopicWatch`."""
         super().note_written(append, offsets)
         taken = len(offsets) + 1  # with the commit marker
         self._unchecked = range(self._unchecked.start, self._unchecked.stop + taken)
@@ -175,14 +177,16 @@ class OwnPartitionWatch(Watch):
         return keys
 
 
-class KeyedWatch(Watch):
+class KeyedWatch(TopicWatch):
     """For a keyed topic, where offsets prove nothing, because all publishers share its partitions.
 
     So the new batches are searched for stray keys, which may be any publisher's. And the others
     may fill the place of lost records, so after an election our last records are looked up.
     """
 
-    def __init__(self, log_: Log, rounds: Rounds, id_prefix: str, layout: Layout, own: int) -> None:
+    def __init__(
+        self, log_: Log, rounds: Rounds, id_prefix: str, layout: TopicLayout, own: int
+    ) -> None:
         super().__init__(log_, rounds, id_prefix, layout, own)
         self._last_bounds: Bounds = {}
         self._searched_to: dict[int, int] = {}
@@ -190,7 +194,7 @@ class KeyedWatch(Watch):
         self._latest_checked = dict(self._latest)
 
     async def begin(self) -> Bounds:
-        """See `Watch`."""
+        """See `TopicWatch`."""
         bounds = later = await self._bounds()
         for _ in range(round(OTHERS_S / POLL_S)):
             if all(later[n].last_stable_offset >= one.high_watermark for n, one in bounds.items()):
@@ -202,14 +206,14 @@ class KeyedWatch(Watch):
         self._searched_to = {number: one.high_watermark for number, one in bounds.items()}
         return bounds
 
-    def note_read(self, contents: Contents) -> None:
-        """See `Watch`."""
+    def note_read(self, contents: ReadContents) -> None:
+        """See `TopicWatch`."""
         self.misplaced = contents.misplaced
         self._latest = {n: (record.offset, record) for n, record in contents.last_records.items()}
         self._latest_checked = dict(self._latest)
 
     def note_written(self, append: Append, offsets: Sequence[int]) -> None:
-        """See `Watch`."""
+        """See `TopicWatch`."""
         super().note_written(append, offsets)
         self._latest[append.partition] = (offsets[-1], append.records[-1])
 

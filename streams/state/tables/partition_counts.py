@@ -17,7 +17,7 @@ COUNT_TYPE: Final = "dwcp.partitions"
 _COUNT: Final = "/partitions"
 
 
-class Counts(NamedTuple):
+class PartitionCounts(NamedTuple):
     """What a region knows of a table's partition counts; 0 stands for none.
 
     Attributes:
@@ -38,7 +38,7 @@ class Counts(NamedTuple):
         """Say why a join with the output would miss rows; empty if no reason is known.
 
         Args:
-            key_partitions: See `Layout`.
+            key_partitions: See `TopicLayout`.
             partition_count: Of the output.
         """
         output = self.table.output

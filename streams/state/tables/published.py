@@ -19,7 +19,7 @@ Written = tuple[bytes, bytes, Headers]
 
 
 class PublishedRows:
-    """The last record of each row; see `Contents`.
+    """The last record of each row; see `ReadContents`.
 
     A row's key changes with its schema's id, and compaction would keep both. So the former key gets
     a tombstone, just before the new one is written.

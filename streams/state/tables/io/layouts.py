@@ -17,7 +17,7 @@ from schemas.errors import LogError, LogUnavailableError, TopicMismatchError
 from schemas.levels import TABLE_OPTIONS
 from schemas.partitioning import partition_of
 from streams.settings_keys import SettingPrefix
-from streams.state.merged.layout import Layout
+from streams.state.merged.layout import TopicLayout
 from streams.state.merged.records import is_of_keyed_topic, version_of
 from streams.state.merged.takeover import first_records, prepare_topic
 from streams.state.partitions.owning.partition import OwnedPartition
@@ -25,7 +25,7 @@ from streams.state.snapshots.format import MergedNote
 from streams.state.tables.declarations import PARTITIONS_MAX, Table
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.partition_counts import (
-    Counts,
+    PartitionCounts,
     count_id,
     count_in,
     count_region,
@@ -67,7 +67,9 @@ class OutputLayouts:
         self._find = SharedQuestion(self._find_output)
         self._describe = SharedQuestion(self._describe_topics)
 
-    async def prepare(self, spec: TopicSpec, note: MergedNote, waited_s: float) -> Layout | None:
+    async def prepare(
+        self, spec: TopicSpec, note: MergedNote, waited_s: float
+    ) -> TopicLayout | None:
         """See `Output`."""
         if (found := await self._find()) is None:
             count = spec.partition_count
@@ -117,7 +119,7 @@ class OutputLayouts:
         is_told = count_in(owner.state.read(entity_id)) == min(count, PARTITIONS_MAX)
         return None if is_told else (owner, count_row(entity_id, min(count, PARTITIONS_MAX)))
 
-    def advice(self, layout: Layout) -> str:
+    def advice(self, layout: TopicLayout) -> str:
         """Say why the output in a layout cannot be joined, and how to mend that; else empty."""
         if self._input_count is None or self._context.levels.region_level < TABLE_OPTIONS.level:
             return ""
@@ -133,8 +135,8 @@ class OutputLayouts:
             count = output.partition_count
         return self._counts().advice(layout.key_partitions, count)
 
-    async def _layout_of(self, found: _Found, note: MergedNote) -> Layout:
-        topic, noted = found.topic, Layout.named(note.topic_id)
+    async def _layout_of(self, found: _Found, note: MergedNote) -> TopicLayout:
+        topic, noted = found.topic, TopicLayout.named(note.topic_id)
         is_noted = noted.topic_id == topic.topic_id
         is_keyed = found.is_keyed
         if is_keyed is None and found.is_used and is_noted:
@@ -143,7 +145,7 @@ class OutputLayouts:
             is_keyed = await self._may_be_keyed()
         # Partitions that were added since stay empty.
         count = (noted.key_partitions if is_noted else 0) or topic.partition_count
-        return Layout(topic.topic_id, count if is_keyed else 0, is_provisional)
+        return TopicLayout(topic.topic_id, count if is_keyed else 0, is_provisional)
 
     async def _may_be_keyed(self) -> bool:
         levels = self._context.levels
@@ -155,14 +157,14 @@ class OutputLayouts:
             raise error
         return self._counts().wanted
 
-    def _counts(self) -> Counts:
+    def _counts(self) -> PartitionCounts:
         prefix = f"{self._table.topic}/"
         others = {
             name.removeprefix(prefix): count
             for name, count in self._told.items()
             if name.startswith(prefix) and count
         }
-        return Counts(self._table, self._input_count or 0, others)
+        return PartitionCounts(self._table, self._input_count or 0, others)
 
     async def _describe_topics(self) -> LogError | None:
         """Return why the input is not described."""

@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from connectors.log import NewRecord, PartitionOffsets, TopicSpec
 from streams.state.crdt.entity import Entity
-from streams.state.merged.layout import Layout
-from streams.state.merged.output import Contents
+from streams.state.merged.layout import TopicLayout
+from streams.state.merged.output import ReadContents
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.format import MergedNote
 from streams.state.snapshots.store import TABLE_OUTPUT_NOTE
@@ -14,7 +14,7 @@ from streams.state.tables.io.catalog import ShapeCatalog
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.key_spaces import KeySpaceListeners, ids_in
 from streams.state.tables.io.layouts import OutputLayouts
-from streams.state.tables.io.output_reader import OutputReader, Reading
+from streams.state.tables.io.output_reader import OutputReader, OutputReading
 from streams.state.tables.io.row_writer import RowWriter
 from streams.state.tables.marks import split_type
 from streams.state.tables.published import PublishedRows
@@ -59,7 +59,7 @@ class RowOutput:
         """See `Output`. A key that `doubt` cannot read is deleted."""
         await self._catalog.tell_keys_apart()
 
-    async def prepare(self, spec: TopicSpec, waited_s: float) -> Layout | None:
+    async def prepare(self, spec: TopicSpec, waited_s: float) -> TopicLayout | None:
         """See `Output`."""
         return await self._layouts.prepare(spec, self.note, waited_s)
 
@@ -87,12 +87,14 @@ class RowOutput:
             self._catalog.listeners.remove(on_shapes_changed)
             stop()
 
-    async def read(self, layout: Layout, bounds: Mapping[int, PartitionOffsets]) -> Contents:
+    async def read(
+        self, layout: TopicLayout, bounds: Mapping[int, PartitionOffsets]
+    ) -> ReadContents:
         """See `Output`."""
         number, entities = self._owned.number, self._state.entities
         start_offset = 0 if layout.key_partitions else bounds[number].start_offset
         rows = PublishedRows(start_offset, layout.version_format)
-        reading = Reading(number, layout, bounds, entities, self._writer.entity_id_of, rows)
+        reading = OutputReading(number, layout, bounds, entities, self._writer.entity_id_of, rows)
         await self._reader.read(reading)
         self.published = rows
         return reading.contents()

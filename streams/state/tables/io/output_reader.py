@@ -9,8 +9,8 @@ from connectors.log import Log, LogRecord, PartitionOffsets
 from connectors.records import batches_until
 from schemas.partitioning import murmur2
 from streams.state.crdt.entity import Entity
-from streams.state.merged.layout import Layout
-from streams.state.merged.output import Contents, Delete
+from streams.state.merged.layout import TopicLayout
+from streams.state.merged.output import Delete, ReadContents
 from streams.state.merged.records import VERSION_HEADER, version_of
 from streams.state.tables.published import PublishedRows
 from streams.state.tables.rows import entity_id_in
@@ -20,7 +20,7 @@ GATHERING_S: Final = 0.05  # for the publishers that begin together
 
 
 @dataclass(eq=False, slots=True)
-class Reading:
+class OutputReading:
     """What the publisher of one state partition wants read, and what was found for it.
 
     Attributes:
@@ -28,7 +28,7 @@ class Reading:
     """
 
     number: int
-    layout: Layout
+    layout: TopicLayout
     bounds: Mapping[int, PartitionOffsets]
     entities: Mapping[str, Entity]
     entity_id_of: Callable[[bytes], str]
@@ -49,10 +49,10 @@ class Reading:
         if self.rows.last_delete is not last_delete and self.rows.last_delete:
             self.last_deletes[partition] = self.rows.last_delete
 
-    def contents(self) -> Contents:
+    def contents(self) -> ReadContents:
         """Return what was found, besides the rows."""
         rows = self.rows
-        return Contents(
+        return ReadContents(
             rows.highest_version,
             rows.has_foreign_records,
             self.last_deletes,
@@ -75,7 +75,7 @@ class OutputReader:
         self._log = log_
         self._topic = topic
         self._state_partitions = state_partitions
-        self._waiting: list[Reading] = []
+        self._waiting: list[OutputReading] = []
         self._read_next = SharedQuestion(
             self._read_waiting, gather=lambda: asyncio.sleep(GATHERING_S)
         )
@@ -85,7 +85,7 @@ class OutputReader:
         text = entity_id.encode(errors="surrogatepass")
         return (murmur2(text) & 0x7FFFFFFF) % self._state_partitions
 
-    async def read(self, reading: Reading) -> None:
+    async def read(self, reading: OutputReading) -> None:
         """Fill a reading; raises `LogError`."""
         if not reading.layout.key_partitions:
             await self._read_own(reading)
@@ -97,7 +97,7 @@ class OutputReader:
             if reading in self._waiting:
                 self._waiting.remove(reading)
 
-    async def _read_own(self, reading: Reading) -> None:
+    async def _read_own(self, reading: OutputReading) -> None:
         number = reading.number
         start, _, end, _ = reading.bounds[number]
         async for _, records in batches_until(
@@ -112,7 +112,7 @@ class OutputReader:
         for name in {reading.layout.name for reading in waiting}:  # one, unless it was recreated
             await self._read_keyed([one for one in waiting if one.layout.name == name])
 
-    async def _read_keyed(self, readings: list[Reading]) -> None:
+    async def _read_keyed(self, readings: list[OutputReading]) -> None:
         by_owner = {reading.number: reading for reading in readings}
         numbers, entity_id_of = readings[0].bounds, readings[0].entity_id_of
         starts = {n: max(one.bounds[n].start_offset for one in readings) for n in numbers}
