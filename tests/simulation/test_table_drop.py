@@ -8,7 +8,9 @@ from unittest.mock import patch
 import pytest
 
 from connectors.log import NewRecord
+from dwcp.cli import terminal
 from schemas.levels import LOWEST_LEVEL
+from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.tables.io import clearing
 from streams.state.writes import deciding
 from streams.topics import REPLICA
@@ -75,9 +77,14 @@ async def test_a_dropped_table_leaves_nothing_to_a_later_one():
         assert [one["rows"] for one in plan["regions"]] == [3, 3]
         unconfirmed = await typed("table drop orders", west.region.node)
         assert (unconfirmed.exit_code, "Give --yes" in unconfirmed.output) == (2, True)
-        assert "orders/a" in await ids(east)
-
-        assert (await run(west, "drop orders --yes"))["is_dropped"]
+        with (
+            patch.object(terminal, "is_at_terminal", return_value=True),
+            patch("click.confirm", side_effect=[False, True]),
+        ):
+            assert (await typed("table drop orders", west.region.node)).exit_code == 1
+            assert "orders/a" in await ids(east)
+            done = await typed("table drop orders", west.region.node)
+        assert "orders is dropped, with 3 rows in east, 3 rows in west" in done.stdout
         assert await ids(east) == await ids(west) == {"orders/mine"}
         assert east.rows() == west.rows() == await east.letters() == {}
         assert [east.records(TOPIC), west.records(TOPIC)] == inputs
@@ -184,6 +191,55 @@ async def test_a_region_without_the_drops_setting_learns_it_from_a_tombstone():
         west.produce("a", {"n": 2}, age_ms=HOUR_MS)
         added = await run(west, "add orders", exit_code=1)
         assert "cannot be ordered" in added["status"]["troubles"][0]
+
+
+@SLOW
+async def test_a_drop_is_refused_while_rows_are_in_flight():
+    async with started("east", "west") as (east, west):
+        apply, may_arrive = OwnedPartition.apply, asyncio.Event()
+
+        async def late(owned, topic, *rest):
+            if topic == REPLICA:
+                await may_arrive.wait()
+            await apply(owned, topic, *rest)
+
+        with patch.object(OwnedPartition, "apply", late):
+            east.produce("a", {"n": 1})
+            await share([east], {"a": {"n": 1}})
+            text = await refusal(east, "drop orders --yes")
+            may_arrive.set()
+        assert "west has yet to receive changes of east" in text
+        await run(east, "drop orders --yes")
+        assert await ids(west) == set()
+
+
+@SLOW
+@pytest.mark.parametrize("days", [0, 4, 15])
+async def test_an_old_table_s_successor_is_young_and_loads_an_old_backlog(days):
+    async def after_days(count):
+        await asyncio.gather(east.region.stop(), west.region.stop())
+        await asyncio.sleep(count * DAY_MS / 1_000)
+        await east.region.world.start()
+        await asyncio.sleep(10)
+
+    async with started("east", "west") as (east, west):
+        west.produce("a", {"n": 1})
+        west.produce("deleted", None)
+        east.produce("b", {"n": 1})
+        await share([east, west], {"a": {"n": 1}, "b": {"n": 1}})
+        await after_days(16)
+        await run(east, "drop orders --yes")
+        await after_days(days)
+        recreate(west)
+        east.cluster.delete(TOPIC)
+        east.create(3)
+        rows = {key: {"n": 2} for key in ("a", "deleted", "new")}
+        for key, row in rows.items():
+            east.produce(key, row, age_ms=60 * DAY_MS)
+        for site in (west, east):
+            await run(site, "add orders")
+        await asyncio.sleep(5)
+        assert east.rows() == west.rows() == rows
 
 
 async def test_add_says_that_a_new_topic_keeps_the_rows_and_remove_names_the_drop():
