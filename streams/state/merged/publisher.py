@@ -185,7 +185,7 @@ class MergedPublisher:
                 waited_s = now_s() - self._changed_since_s if self._changed else 0.0
                 if (layout := await self.output.prepare(self._shared.spec, waited_s)) is not None:
                     self.is_filled = False
-                    self.behind_since_s = self.behind_since_s or now_s()
+                    self.behind_since_s = self._changed_since_s if self._changed else now_s()
                     return layout
 
     def _new_watch(self) -> TopicWatch:
