@@ -45,7 +45,7 @@ _TYPES_KEPT: Final = 1_024
 _DECODER: Final = json.JSONDecoder()
 
 
-class Marks(NamedTuple):
+class RowMarks(NamedTuple):
     """The end of a row's entity type. 0.8.0 takes it for an unknown shape, and leaves the row out.
 
     Attributes:
@@ -59,11 +59,11 @@ class Marks(NamedTuple):
     has_named_headers: bool = False
 
 
-NO_MARKS: Final = Marks()
+NO_MARKS: Final = RowMarks()
 
 
 @lru_cache(maxsize=_TYPES_KEPT)
-def marked_type(entity_type: str, marks: Marks) -> str:
+def marked_type(entity_type: str, marks: RowMarks) -> str:
     """Return the entity type that names two shapes, with marks; raises `EventError`."""
     pairs = [*marks.headers]
     if marks.spelling is not None:
@@ -79,7 +79,7 @@ def marked_type(entity_type: str, marks: Marks) -> str:
 
 
 @lru_cache(maxsize=_TYPES_KEPT)
-def split_type(entity_type: str) -> tuple[str, Marks]:
+def split_type(entity_type: str) -> tuple[str, RowMarks]:
     """Undo `marked_type`. Any other type has no marks."""
     match entity_type.split(":", 3):
         case ["dwcp.row", _, _, text]:
@@ -87,7 +87,7 @@ def split_type(entity_type: str) -> tuple[str, Marks]:
             pairs = [(name, unquote_to_bytes(value)) for name, _, value in parts]
             headers = tuple(pair for pair in pairs if pair[0] in SPRING_HEADERS)
             others = dict(pairs)
-            marks = Marks(headers, others.get(_SPELLING), HEADERS_MEMBER in others)
+            marks = RowMarks(headers, others.get(_SPELLING), HEADERS_MEMBER in others)
             return entity_type[: -len(text) - 1], marks
     return entity_type, NO_MARKS
 

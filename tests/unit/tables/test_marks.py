@@ -10,7 +10,7 @@ from streams.state.tables.formats.keys import is_spelling, spelling_of
 from streams.state.tables.marks import (
     MARKS_BYTES_MAX,
     NO_MARKS,
-    Marks,
+    RowMarks,
     marked_type,
     split_type,
     with_headers,
@@ -25,13 +25,13 @@ HEADERS = (("tenant", b'a"}'), ("tenant", b"\xff"), ("empty", b""))
 
 
 def test_marks_follow_the_shapes_in_a_type():
-    marks = Marks((("__TypeId__", b"a:b&c=%\xff"),), b'{ "id":1}', has_named_headers=True)
+    marks = RowMarks((("__TypeId__", b"a:b&c=%\xff"),), b'{ "id":1}', has_named_headers=True)
     assert split_type(marked_type(TYPE, marks)) == (TYPE, marks)
     assert row_type_of(marked_type(TYPE, marks)) == ("text", "json")
     assert split_type(TYPE) == (TYPE, NO_MARKS)
     assert split_type(f"{TYPE}:__value_schema_id=1") == (TYPE, NO_MARKS)
     with pytest.raises(EventError, match="shorten"):
-        marked_type(TYPE, Marks(spelling=bytes(MARKS_BYTES_MAX)))
+        marked_type(TYPE, RowMarks(spelling=bytes(MARKS_BYTES_MAX)))
 
 
 @pytest.mark.parametrize("document", ["{}", " { \n} ", '{"a":1.10}', '\n{ "a": {"b": ","} }'])

@@ -66,7 +66,7 @@ def read_key(
         found = unframed(data, headers, schemas_of, "key")
         if isinstance(found, bytes):
             return _read_unframed(found)
-        if isinstance(found, protobuf.Message):
+        if isinstance(found, protobuf.ProtoMessage):
             return protobuf.key_text(found), found.shape
         return _typed_key(found) if isinstance(found, Reading) else _read_framed(found)
     except UnicodeDecodeError:

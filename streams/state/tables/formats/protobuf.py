@@ -21,23 +21,23 @@ _FIRST_TAG: Final = b"\x08"  # fields count from 1
 _NAME_TAG: Final = 0x0A  # of the first field, if that is a string
 
 
-class Message(NamedTuple):
+class ProtoMessage(NamedTuple):
     """A message without its framing. Its shape has the indexes that preceded it."""
 
     data: bytes
     shape: Shape
 
 
-def read_message(payload: bytes, writer: WriterSchema) -> Message:
+def read_message(payload: bytes, writer: WriterSchema) -> ProtoMessage:
     """Split what follows a schema's id; raises `UnfitDataError`."""
     size = _type_name_size(payload) or _indexes_in(payload)[1]
     data = payload[size:]
     if b"" < data < _FIRST_TAG:
         raise UnfitDataError("it is no message of Protobuf")
-    return Message(data, _shape(writer.text, payload[:size]))
+    return ProtoMessage(data, _shape(writer.text, payload[:size]))
 
 
-def key_text(message: Message) -> str:
+def key_text(message: ProtoMessage) -> str:
     """Return the text of a key; raises `EventError`."""
     if (label := key_label(message.shape)) is None:
         raise unreadable(

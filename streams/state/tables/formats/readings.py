@@ -11,7 +11,7 @@ from streams.state.tables.formats.avro import avro_codec
 from streams.state.tables.formats.connect import connect_codec
 from streams.state.tables.formats.errors import MisfitError, unreadable
 from streams.state.tables.formats.exact_json import JSON_ERRORS
-from streams.state.tables.formats.protobuf import Message, read_message
+from streams.state.tables.formats.protobuf import ProtoMessage, read_message
 from streams.state.tables.formats.shapes import Encoding, Shape, Trait, shape_of
 
 
@@ -29,7 +29,7 @@ class FramedJson(NamedTuple):
     schema: str
 
 
-Framed = Reading | FramedJson | Message
+Framed = Reading | FramedJson | ProtoMessage
 Unframed = Framed | bytes
 
 
@@ -110,9 +110,9 @@ def _misfit(way: Framing, writer: WriterSchema, part: str, error: UnfitDataError
     return unreadable(text, str(error))
 
 
-def _content(reading: Framed) -> bytes | Message:
+def _content(reading: Framed) -> bytes | ProtoMessage:
     """Return what a reading is compared by, in which 1, 1.0 and true differ."""
-    if isinstance(reading, Message):  # any schema seems to fit it
+    if isinstance(reading, ProtoMessage):  # any schema seems to fit it
         return reading
     return reading.data if isinstance(reading, FramedJson) else exact_json.dump(reading.value)
 

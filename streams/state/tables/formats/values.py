@@ -79,7 +79,7 @@ def read_content(
     try:
         found = unframed(data, headers, schemas_of, "value")
         if envelope is Envelope.NONE:
-            if isinstance(found, protobuf.Message):
+            if isinstance(found, protobuf.ProtoMessage):
                 check_whole_message(found.data, headers)
                 return (plain.bytes_document(found.data), found.shape), None
             event, row = None, _read_row(found)
@@ -162,7 +162,7 @@ def _json_in(found: FramedJson | bytes) -> bytes:
 
 def _opened_event(found: Unframed) -> _Event | None:
     """Return None for Connect's form of a tombstone."""
-    if isinstance(found, protobuf.Message):
+    if isinstance(found, protobuf.ProtoMessage):
         raise unreadable(
             "a change event in Protobuf cannot be opened: have the connector write Avro or JSON"
         )

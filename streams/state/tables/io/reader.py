@@ -40,7 +40,7 @@ from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.event_times import EventTimes, as_sent
 from streams.state.tables.io.key_spaces import ids_in
 from streams.state.tables.io.stamper import InputRow
-from streams.state.tables.marks import SPRING_HEADERS, Marks, marked_type, with_headers
+from streams.state.tables.marks import SPRING_HEADERS, RowMarks, marked_type, with_headers
 from streams.state.tables.naming import clash_refusal, is_of_format, is_opaque
 from streams.state.tables.rows import CHANGE_BYTES, Row, entity_type_of, is_echo
 from streams.state.tables.shapes import Part
@@ -257,7 +257,7 @@ class RowReader:
                 document = with_headers(document, named) if named else document
         if not (spring or named) and spelling is None:
             return row
-        entity_type = marked_type(entity_type, Marks(spring, spelling, bool(named)))
+        entity_type = marked_type(entity_type, RowMarks(spring, spelling, bool(named)))
         self._check_size(entity_id, entity_type + (document or ""))
         return Row(entity_id, entity_type, document)
 
