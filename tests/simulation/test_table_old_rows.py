@@ -138,6 +138,7 @@ async def test_a_new_region_waits_until_it_knows_the_table_s_age():
         west.produce("never seen", {"n": 0}, age_ms=OLD_MS)
         await west.region.start()
         await west.add()
+        await asyncio.sleep(30)
         await asks(west, {})
         assert "wait until state has arrived" in west.troubles()[0]
         east.region.world.heal()
@@ -182,3 +183,13 @@ async def test_a_snapshot_asks_only_if_another_region_writes(pair):
     await add(west, "--old-rows load")
     west.produce("rest of the snapshot", event("r", {"n": 1}))
     await east.shows(rows | {"c": {"n": 1}, "rest of the snapshot": {"n": 1}})
+
+
+@pytest.mark.long
+async def test_a_young_table_does_not_wait_for_a_region_that_nobody_has_heard_of():
+    async with sites("east", "west", "north") as (east, west, _):
+        await asyncio.gather(east.region.start(), west.region.start())
+        east.create()
+        east.produce("old", {"n": 1}, age_ms=OLD_MS)
+        await east.add()
+        await east.shows({"old": {"n": 1}})

@@ -1,6 +1,7 @@
 """What the tables of a node share."""
 
 import asyncio
+import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -51,6 +52,7 @@ class TableContext:
     copied_offsets: Callable[[str], Awaitable[Mapping[int, Sequence[range]]]]
     first_loaded_ms: Mapping[str, int]
     choices: Choices
+    started_s: float = field(default_factory=time.monotonic)
     agent: LoadingAgent = field(default_factory=LoadingAgent)
     letters: LetterWatch = field(default_factory=LetterWatch)
     unstated: set[str] = field(default_factory=set)

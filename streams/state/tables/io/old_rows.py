@@ -1,6 +1,7 @@
 """Stops a table before it loads an old row that it may have deleted and forgotten."""
 
 import asyncio
+import time
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
@@ -16,6 +17,7 @@ from streams.state.tables.drops import Drop
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.rows import row_change
 
+LINKING_S: Final = 15.0  # after a node's start, in which it reaches the regions that are up
 SCANNED_MS: Final = 86_400_000  # between scans of a partition's rows
 
 
@@ -125,6 +127,15 @@ class OldRowGate:
 
 
 def _unheard_regions(context: TableContext, state: PartitionState, now_ms: int) -> list[str]:
-    """Return those in which a table may be old without a partition's knowing it."""
-    others = context.manager.view.possible_origins - {context.region}
+    """Return those in which a table may be old without a partition's knowing it.
+
+    A region that none of our neighbours has heard of either has yet to be set up. But two new
+    regions may reach each other a moment before they reach the old ones.
+    """
+    view = context.manager.view
+    others = view.possible_origins - {context.region}
+    vectors = view.neighbour_vectors(state.partition)
+    heard_of = {one for vector in vectors for one in vector if vector[one]}
+    if heard_of & others and time.monotonic() >= context.started_s + LINKING_S:
+        others &= heard_of | state.origins()
     return sorted(one for one in others if state.heard_ms.get(one, 0) < now_ms - REMEMBERED_MS)
