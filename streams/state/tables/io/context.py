@@ -1,12 +1,12 @@
 """What the tables of a node share."""
 
 import asyncio
-import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from connectors.supervisor import Fail
+from connectors.timing import wall_ms
 from streams.federation.io.levels import Levels
 from streams.settings_topic import SettingsView
 from streams.state.partitions.owning.manager import PartitionManager
@@ -52,7 +52,7 @@ class TableContext:
     copied_offsets: Callable[[str], Awaitable[Mapping[int, Sequence[range]]]]
     first_loaded_ms: Mapping[str, int]
     choices: Choices
-    started_s: float = field(default_factory=time.monotonic)
+    started_ms: int = field(default_factory=wall_ms)
     agent: LoadingAgent = field(default_factory=LoadingAgent)
     letters: LetterWatch = field(default_factory=LetterWatch)
     unstated: set[str] = field(default_factory=set)

@@ -1,7 +1,6 @@
 """Stops a table before it loads an old row that it may have deleted and forgotten."""
 
 import asyncio
-import time
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
@@ -17,7 +16,7 @@ from streams.state.tables.drops import Drop
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.rows import row_change
 
-LINKING_S: Final = 15.0  # after a node's start, in which it reaches the regions that are up
+LINKING_MS: Final = 15_000  # after a node's start, in which it reaches the regions that are up
 SCANNED_MS: Final = 86_400_000  # between scans of a partition's rows
 
 
@@ -136,6 +135,6 @@ def _unheard_regions(context: TableContext, state: PartitionState, now_ms: int) 
     others = view.possible_origins - {context.region}
     vectors = view.neighbour_vectors(state.partition)
     heard_of = {one for vector in vectors for one in vector if vector[one]}
-    if heard_of & others and time.monotonic() >= context.started_s + LINKING_S:
+    if heard_of & others and wall_ms() >= context.started_ms + LINKING_MS:
         others &= heard_of | state.origins()
     return sorted(one for one in others if state.heard_ms.get(one, 0) < now_ms - REMEMBERED_MS)
