@@ -16,7 +16,7 @@ from benchmarks.state_rates.stock import produce, stock_producer
 from dwcp.config.region import StateConfig
 from schemas.errors import NodeError
 from schemas.partitioning import partition_of
-from streams.topics import DEADLETTER, STATE
+from streams.topics import DEADLETTER, STATE, TABLES
 from tests.harness.stock import StockKafka
 
 LIVE: Final = "live/"
@@ -24,6 +24,7 @@ TABLE: Final = "stock"
 PARTITION_COUNT: Final = StateConfig().partition_count
 PATIENCE_S: Final = 300
 _POLL_S: Final = 0.1
+_OF_TABLE: Final = (f"{TABLE}/", f"{TABLES}{TABLE}/")  # its rows, and what nodes note about it
 
 
 class Model:
@@ -52,7 +53,7 @@ class Model:
         """Count the entities that are missing, different, invented or repeated."""
         missing, wrong = dict(self.documents), 0
         for entity, document in documents:
-            if not entity.startswith(f"{TABLE}/"):
+            if not entity.startswith(_OF_TABLE):
                 wrong += entity not in missing or missing.pop(entity) != document
         return wrong + len(missing)
 

@@ -12,7 +12,7 @@ WRITTEN = [("a", {"n": 1}), ("b", {"n": 2})]
 @pytest.mark.parametrize(
     ("shown", "wrong_count"),
     [
-        ([*WRITTEN, ("stock/row", {})], 0),
+        ([*WRITTEN, ("stock/row", {}), ("dwcp.table.stock/east/partitions", {})], 0),
         (WRITTEN[:1], 1),
         ([WRITTEN[0], ("b", {"n": 3})], 1),
         ([*WRITTEN, ("c", {})], 1),
