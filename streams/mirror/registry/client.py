@@ -326,7 +326,8 @@ class Registry:
             with contextlib.suppress(_DeniedError):
                 found = await self._ask("POST", f"/subjects/{_quoted(name)}", body, but=_NOT_FOUND)
             if found is None:
-                name = f"{subject}.{file.subject}"
+                # Apicurio gives a producer our imports if we have registered its schema first.
+                name = name if name.startswith(f"{subject}.") else f"{subject}.{name}"
                 await self._register(name, body, is_copy=True)
                 found = await self._ask("POST", f"/subjects/{_quoted(name)}", body)
             places.append({"subject": name, "version": found["version"]})
