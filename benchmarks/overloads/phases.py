@@ -33,7 +33,7 @@ class Phase:
         self._waits_cpu_s: defaultdict[str, list[float]] = defaultdict(list)
         self._stall_cpu_s = 0.0
         self._lost_count = 0
-        self._blamed: set[str] = set()
+        self._blamed: dict[str, str] = {}  # the first cause of each kind of problem
         self.figures: dict[str, Any] = {}
 
     @contextlib.asynccontextmanager
@@ -62,6 +62,7 @@ class Phase:
             "waits_s": {name: max(self._waits_s[name]) for name in self._users},
             "waits_cpu_s": {name: max(self._waits_cpu_s[name]) for name in self._users},
             "blamed": sorted(self._blamed),
+            "causes": [self._blamed[kind] for kind in sorted(self._blamed)],
         }
 
     async def _use(self, name: str, user: User) -> None:
@@ -85,9 +86,10 @@ class Phase:
         while not self._is_over:
             try:
                 health = await self._site.clients[region].health()
-                self._blamed.update(problem["kind"] for problem in health.problems)
+                for problem in health.problems:
+                    self._blamed.setdefault(problem["kind"], f"{region}: {problem['cause']}")
             except DwcpError:
-                self._blamed.add("(no answer)")
+                self._blamed.setdefault("(no answer)", region)
             await asyncio.sleep(_STATUS_PAUSE_S)
 
     def _probe(self) -> None:

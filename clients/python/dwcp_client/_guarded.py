@@ -23,8 +23,8 @@ async def post_guarded(
             that cannot honour it gets the write without it.
         obstacles: More reasons that say so, once the retries have ended.
     """
-    assert isinstance(write.body, dict), "changes are JSON"
     write = replace(write, retries_on=("NotYet",))  # a patch waits for its partition's backlog
+    assert isinstance(write.body, dict), "changes are JSON"
     guards = {"Idempotency-Key": automatic_key} if automatic_key else {}
     guards.update(write.headers)
     if not guards:

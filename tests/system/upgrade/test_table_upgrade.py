@@ -4,10 +4,12 @@ import asyncio
 import itertools
 
 import pytest
+from confluent_kafka import Producer
 
+from connectors.timing import wall_ms
 from dwcp.client.http import get_json, post_json
 from schemas.partitioning import partition_of
-from tests.harness.asking import until_document
+from tests.harness.asking import shown, until_document
 from tests.harness.oracles.key_partitions import check_partitions
 from tests.harness.polling import eventually
 from tests.harness.regions import Regions, running
@@ -15,6 +17,7 @@ from tests.harness.releases import CURRENT, PREVIOUS, cached_release
 from tests.harness.simulated.nodes.world import LEAN
 from tests.harness.stock import StockKafka
 from tests.harness.upgrade.released_node import ReleasedNode
+from tests.harness.waiting import until
 
 OUTPUT = "dwcp.table.orders"
 
@@ -85,11 +88,11 @@ async def test_no_node_writes_one_layout_into_an_output_of_the_other(tmp_path, b
             kafka.write("orders", rows, config={"linger.ms": 0})
 
         async def until_said(field, text):
-            async with asyncio.timeout(60):
-                for _ in itertools.count():
-                    if text in str((await get_json(east.url, "/tables"))["tables"][0][field]):
-                        return
-                    await asyncio.sleep(0.2)
+            async def says():
+                (table,) = (await get_json(east.url, "/tables"))["tables"]
+                return text in str(table[field])
+
+            await until(says, 60, text)
 
         write(20)
         await post_json(east.url, "/tables", {"topic": "orders"})
@@ -117,3 +120,31 @@ async def test_no_node_writes_one_layout_into_an_output_of_the_other(tmp_path, b
         await restart(east, 0, CURRENT)
         await until_rows(east, 40)
         check_partitions(kafka.records(OUTPUT), state_count)
+
+
+@pytest.mark.long("simulation/test_table_order.py, without an earlier release")
+async def test_a_record_that_follows_an_old_peer_s_row_wins_there_too(tmp_path, broker_pool):
+    regions = Regions(
+        tmp_path, node_class=ReleasedNode, make_broker=broker_pool.lend, node_config=LEAN
+    )
+    each = east, west = [*regions.regions.values()]
+    west.nodes[0].release = cached_release(PREVIOUS)
+
+    def until_published(region, value):
+        def is_last():
+            return [one.value for one in contents(region, "dwcp.table.orders")][-1:] == [value]
+
+        eventually(is_last, f"{value} in {region.name}")
+
+    with running(regions):
+        for region in each:
+            StockKafka(region.broker.bootstrap).create("orders")
+            await post_json(region.url, "/tables", {"topic": "orders"})
+        StockKafka(west.broker.bootstrap).write("orders", [(b"a", b'{"n":1}')])
+        await asyncio.to_thread(until_published, east, b'{"n":1}')
+        await shown(east.url, "/tables", lambda answer: answer["tables"][0]["state"] == "up")
+        producer = Producer(StockKafka(east.broker.bootstrap).config)
+        producer.produce("orders", b'{"n":2}', b"a", timestamp=wall_ms() - 30_000)
+        assert await asyncio.to_thread(producer.flush, 30) == 0
+        for region in each:
+            await asyncio.to_thread(until_published, region, b'{"n":2}')
