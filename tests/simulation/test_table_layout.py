@@ -248,3 +248,19 @@ async def test_lost_rows_return_though_other_records_have_taken_their_offsets():
         for _ in range(end):
             east.cluster.append(OUTPUT, 0, NewRecord(None, None), is_aborted=True)
         await east.shows(rows(1))
+
+
+async def test_an_empty_output_of_ours_does_not_refuse_its_table_s_return():
+    async with sites("east") as (east,):
+        await east.region.start()
+        node = east.region.node
+        await node.post("/tables", {"topic": TOPIC, "partitions": 3})
+        await asyncio.sleep(2)
+        await node.post("/tables/remove", {"topic": TOPIC})
+        await asyncio.sleep(2)
+        east.create(5)
+
+        assert (await node.post("/tables", {"topic": TOPIC}))[0] == 200
+
+        await write(east, 1)
+        assert "has 3 partitions, but a join needs 5" in advice(east)

@@ -22,6 +22,7 @@ from streams.state.merged.records import is_of_keyed_topic, version_of
 from streams.state.merged.takeover import first_records, prepare_topic
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.format import MergedNote
+from streams.state.snapshots.store import TABLE_OUTPUT_NOTE
 from streams.state.tables.declarations import PARTITIONS_MAX, Table
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.partition_counts import (
@@ -95,8 +96,9 @@ class OutputLayouts:
     async def check_existing(self, spec: TopicSpec) -> None:
         """Raise what `prepare` would for a topic that is there, and create none."""
         if found := await self._find():
-            note = MergedNote(1, found.topic.topic_id) if found.is_used else MergedNote()
-            await self.prepare(spec, note, 0)
+            topic_id = found.topic.topic_id
+            is_ours = found.is_used or topic_id in self._noted_topic_ids()
+            await self.prepare(spec, MergedNote(1, topic_id) if is_ours else MergedNote(), 0)
 
     async def exchange(
         self, held: Mapping[int, OwnedPartition], shape_ids: Mapping[int, Iterable[str]]
@@ -134,6 +136,13 @@ class OutputLayouts:
         if output is not None and output.topic_id == layout.topic_id:
             count = output.partition_count
         return self._counts().advice(layout.key_partitions, count)
+
+    def _noted_topic_ids(self) -> set[str]:
+        """Return the outputs that the publishers of our partitions have last taken."""
+        name = TABLE_OUTPUT_NOTE + self._table.topic
+        texts = (owned.notes.get(name) or "" for owned in self._context.held.values())
+        notes = (MergedNote.decode(text.encode()) for text in texts)
+        return {TopicLayout.named(note.topic_id).topic_id for note in notes}
 
     async def _layout_of(self, found: _Found, note: MergedNote) -> TopicLayout:
         topic, noted = found.topic, TopicLayout.named(note.topic_id)
