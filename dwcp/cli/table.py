@@ -209,7 +209,7 @@ def remove(topic: str, url: str, access: NodeAccess, *, dry_run: bool, as_json: 
         console.print(f"{topic} {verb} loaded or published in {done['region']}")
         console.print(f"{topic} and {done['output']} stay, but the latter gets no more updates")
         console.print(f"the rows stay in the key-space {topic}, and other regions' still arrive")
-        console.print("`dwcp table add` goes on where the table has stopped")
+        console.print("`dwcp table add` with the same options goes on where the table has stopped")
         console.print(
             f"`dwcp table drop {topic}` deletes the rows, once all regions have removed it"
         )
