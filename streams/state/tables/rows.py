@@ -82,9 +82,10 @@ def state_records(changes: Iterable[StateChange]) -> Iterator[NewRecord]:
         yield _state_record(batch)
 
 
-def row_header(entity_id: str, data: bytes = b"") -> tuple[str, bytes]:
+def row_header(entity_id: str, data: bytes | None = None) -> tuple[str, bytes]:
     """Return the header of a record of the output, given its value without the schema's id."""
-    digest = xxhash.xxh3_64_intdigest(data)
+    # A tombstone has the hash of no bytes, so an empty value needs another.
+    digest = 0 if data == b"" else xxhash.xxh3_64_intdigest(data or b"")
     return ROW_HEADER, b"%016x %b" % (digest, entity_id.encode(errors="surrogateescape"))
 
 
@@ -100,8 +101,8 @@ def is_echo(entity_id: str, value: bytes | None, headers: Headers) -> bool:
     """Tell whether a record of the input is an unchanged copy of one of the table's output."""
     if not any(name == ROW_HEADER for name, _ in headers):
         return False
-    data = value or b""  # if it is plain bytes, it only seems to have an id
-    meanings = (data, data[PREFIX_BYTES:]) if is_framed(data) else (data,)
+    # If it is plain bytes, it only seems to have an id.
+    meanings = (value, value[PREFIX_BYTES:]) if value and is_framed(value) else (value,)
     return any(row_header(entity_id, one) in headers for one in meanings)
 
 
