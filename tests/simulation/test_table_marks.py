@@ -8,6 +8,7 @@ import pytest
 from connectors.log import NewRecord
 from connectors.timing import wall_ms
 from streams.federation.io.levels import Levels
+from streams.state.tables.declarations import DataFormat
 from tests.harness.simulated.tables import TOPIC, sites
 
 SPRING = (("__TypeId__", b"shop.Order"), ("__Key_TypeId__", b"shop.Key"))
@@ -112,3 +113,34 @@ async def test_a_long_that_differs_from_its_echo_is_loaded(pair):
     changed = (1 + (1 << 32)).to_bytes(8)
     produce(east, b"a", changed, *east.records()[0].headers)
     await shows(east, {b"a": (changed,)})
+
+
+async def test_a_tombstone_with_an_empty_row_s_headers_is_no_echo(pair):
+    east, _ = pair
+    produce(east, b"a", b"")
+    await east.add(value_format=DataFormat.STRING)
+    await shows(east, {b"a": (b"",)})
+    for value in (None, b""):  # as from Kafka Streams, which passes headers on
+        produce(east, b"a", value, *east.records()[-1].headers)
+        await shows(east, {b"a": (value,)})
+
+
+async def test_a_second_reading_undoes_no_write_that_has_replaced_a_fast_clock_s_row(pair):
+    east, west = pair
+    tenant = ("tenant", b"ann")
+    west.create(1)
+    for site in pair:
+        await site.add()
+    for key in (b"deleted", b"changed", b"kept"):
+        east.cluster.append(TOPIC, 0, NewRecord(key, b"{}", (tenant,), wall_ms() + 60_000))
+    await west.region.world.until(lambda: len(last(west)) == 3, 30, "rows")
+    produce(west, b"deleted", None)
+    produce(west, b"changed", b'{"n":2}')
+    rows = {b"deleted": (None,), b"changed": (b'{"n":2}',), b"kept": (b"{}",)}
+    await shows(east, rows)
+
+    await east.add(headers=("tenant",))
+    rows[b"kept"] = (b"{}", tenant)
+    await shows(east, rows)
+    produce(east, b"deleted", b"{}")
+    await shows(east, rows | {b"deleted": (b"{}",)})

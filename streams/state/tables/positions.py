@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple, Self
 
 from connectors.log import EpochOffset
+from streams.state.tables.declarations import DataFormat
 from streams.state.tables.tombstone_times import EventTime
 
 _NEVER_MS: Final = 1 << 62
@@ -50,6 +51,8 @@ class InputNote(NamedTuple):
             election that has lost records, also after the partition has grown again.
         has_rows: A record of this reading has had a row for the state partition.
         has_letters: A record of this reading could not be read.
+        judged_ends: By its partitions, the offset before which an earlier reading has already
+            weighed the records against other writers' rows.
     """
 
     topic_id: str = ""
@@ -60,6 +63,7 @@ class InputNote(NamedTuple):
     fetched_ends: Mapping[int, EpochOffset] = {}
     has_rows: bool = False
     has_letters: bool = False
+    judged_ends: Mapping[int, int] = {}
 
     @classmethod
     def decode(cls, text: str | None) -> Self:
@@ -72,7 +76,9 @@ class InputNote(NamedTuple):
         ends = {int(n): EpochOffset(*end[:2]) for n, end in fields.get("fetched_ends", {}).items()}
         has_rows = fields.get("has_rows", any(one.latest_ms for one in positions.values()))
         note = cls(topic_id, envelope, reading, positions, fields["advanced_ms"], ends)
-        return note._replace(has_rows=has_rows, has_letters=fields.get("has_letters", False))
+        has_letters = fields.get("has_letters", False)
+        judged_ends = {int(n): end for n, end in fields.get("judged_ends", {}).items()}
+        return note._replace(has_rows=has_rows, has_letters=has_letters, judged_ends=judged_ends)
 
     @property
     def has_read(self) -> bool:
@@ -91,3 +97,18 @@ class InputNote(NamedTuple):
     def anew(self, topic_id: str, envelope: str) -> Self:
         """Return the note with which an input is read from its start."""
         return type(self)(topic_id, envelope, self.reading + bool(self.topic_id))
+
+    def reread(self, envelope: str) -> Self:
+        """As `anew`, for the same records in another `Table.way_of_reading`."""
+        note = self.anew(self.topic_id, envelope)
+        former, wanted = _options_in(self.envelope), _options_in(envelope)
+        has_new_rows = self.has_letters and former != wanted
+        if former[:2] != wanted[:2] or has_new_rows:
+            return note
+        ends = {n: max(one.offset, self.judged_ends.get(n, 0)) for n, one in self.positions.items()}
+        return note._replace(judged_ends={**self.judged_ends, **ends})
+
+
+def _options_in(way_of_reading: str) -> list[str]:
+    """Return the envelope, the key's format and the value's."""
+    return [*way_of_reading.split(" "), DataFormat.AUTO, DataFormat.AUTO][:3]

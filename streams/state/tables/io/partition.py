@@ -76,12 +76,14 @@ class TablePartition:
         """
         async with self._lock:
             note = self._stored = self._stored_note
-        is_same = (note.topic_id, note.envelope) == (topic_id, envelope)
+        is_same = note.topic_id == topic_id
         is_whole = all(
             n in unknown or one.offset <= ends.get(n, 0) for n, one in note.positions.items()
         )
-        is_intact = is_same and is_whole and not await self._has_diverged(note, unknown)
-        self.note = note if is_intact else note.anew(topic_id, envelope)
+        if is_same and is_whole and not await self._has_diverged(note, unknown):
+            self.note = note if note.envelope == envelope else note.reread(envelope)
+        else:
+            self.note = note.anew(topic_id, envelope)
         if note.has_read:
             await self._mark_beginning()
 

@@ -136,8 +136,9 @@ class Stamper:
         lane = lane_of(self._note.reading, partition)
         sent_ms = one.time_ms if one.is_event else None
         timing = Timing(time_ms, lane, previous_ms, is_in_order, sent_ms, one.is_undated)
-        if time_ms > previous_ms:
-            self._latest_ms[partition] = max(previous_ms, min(time_ms, self._now_ms))
+        self._latest_ms[partition] = max(previous_ms, min(time_ms, self._now_ms))
+        if version and not is_replayed and self._has_lost(one, version):
+            return
         if drop is None:
             stamp = stamp_of(timing, current, self._now_ms)
         else:
@@ -178,13 +179,23 @@ class Stamper:
 
     def _follows(self, one: InputRow, version: Version) -> bool:
         """Tell whether a producer has appended a record after another writer's row was merged."""
-        is_of_our_input = version.region == self._region and has_lane(version.stamp)
-        if self._order is None or one.is_event or is_of_our_input:
+        if self._order is None or one.is_event or self._is_of_our_input(version):
             return False
         looks, copied = self._order
         if any(one.offset in offsets for offsets in copied.get(one.partition, ())):
             return False
         return looks.follows(one.partition, one.offset, self._state.partition, version)
+
+    def _has_lost(self, one: InputRow, version: Version) -> bool:
+        """Tell whether another writer's row has outlasted a record's earlier reading.
+
+        A record from the future counts as written when it is loaded, so it would win this time.
+        """
+        is_judged = one.offset < self._note.judged_ends.get(one.partition, 0)
+        return is_judged and not self._is_of_our_input(version)
+
+    def _is_of_our_input(self, version: Version) -> bool:
+        return version.region == self._region and has_lane(version.stamp)
 
     def _may_resurrect(self, row: Row, stamp: int) -> bool:
         """Tell whether a key shows nothing that is sure to be later than a forgotten delete."""
