@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from connectors.log import NewRecord
+from connectors.log import NewRecord, TopicSpec
 from connectors.timing import wall_ms
 from schemas.partitioning import partition_of
 from streams.federation.io.levels import Levels
@@ -128,7 +128,7 @@ async def test_an_output_keeps_its_count_until_it_is_deleted():
         await asyncio.sleep(36)
         await write(east, 2)
         assert partition_count(east) == 3
-        assert f"a join needs 5: delete {OUTPUT}" in advice(east)
+        assert f"a join needs 5: stop the consumers of {OUTPUT}" in advice(east)
 
         east.cluster.delete(OUTPUT)
         await east.shows(rows(2))
@@ -165,7 +165,7 @@ async def test_an_output_of_0_8_0_keeps_its_layout_until_it_is_deleted():
             for record in east.cluster.read_uncommitted((OUTPUT, number)):
                 assert partition_of(f"{TOPIC}/{record.key.decode()}", 2) == number
                 assert len(dict(record.headers)[VERSION_HEADER]) == 16  # as 0.8.0 requires
-        assert f"as in 0.8.0, so a KTable join misses rows: delete {OUTPUT}" in advice(east)
+        assert "as in 0.8.0, so a KTable join misses rows: stop the consumers of" in advice(east)
 
         east.cluster.delete(OUTPUT)
         east.is_joinable = True
@@ -183,6 +183,19 @@ async def test_an_output_that_is_empty_at_the_end_of_the_upgrade_is_keyed():
             assert OUTPUT in east.cluster.topics()
         finish_upgrade(east)
         await write(east, 1)
+
+
+async def test_an_output_that_a_consumer_has_created_is_to_be_deleted_again():
+    async with loaded(3) as east:
+        east.cluster.delete(OUTPUT)
+        east.cluster.create(TopicSpec(OUTPUT, 1, settings={"cleanup.policy": "delete"}))
+        await asyncio.sleep(60)
+        assert east.troubles()
+        assert all("stop its consumers, and delete it" in one for one in east.troubles())
+
+        east.cluster.delete(OUTPUT)
+        await east.shows(rows(1), within_s=60)
+        assert partition_count(east) == 3
 
 
 @pytest.mark.parametrize("has_takeover", [False, True])

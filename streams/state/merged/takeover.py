@@ -32,9 +32,14 @@ async def prepare_topic(log_: Log, spec: TopicSpec, note: MergedNote) -> None:
             )
     try:
         await log_.create_topics([spec])
-    except TopicMismatchError:
+    except TopicMismatchError as error:
         if await log_.describe_topics([spec.name]):  # "alter it" is no advice for a stranger's
             await check_not_foreign(log_, spec.name)
+            if not any((await log_.end_offsets(spec.name)).values()):
+                raise TopicMismatchError(
+                    f"{spec.name} is empty and has the wrong settings, as when a consumer had the "
+                    "broker create it: if nobody needs it, stop its consumers, and delete it"
+                ) from error
         raise
 
 

@@ -42,7 +42,10 @@ class PartitionCounts(NamedTuple):
             partition_count: Of the output.
         """
         output = self.table.output
-        rebuild = f"delete {output}, which is then filled again, and let its consumers start anew"
+        # A running consumer would have the broker create it again, with the broker's settings.
+        rebuild = (
+            f"stop the consumers of {output}, delete it, and let them start anew once it is filled"
+        )
         naming = (
             "name the count of the topics that you join it with (`dwcp table add --partitions`)"
         )
