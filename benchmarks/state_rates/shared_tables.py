@@ -23,7 +23,7 @@ from benchmarks.state_rates.regions import ORIGIN, Regions, two_regions
 from benchmarks.state_rates.stock import merged_consumer, produce, until_the_end
 from connectors.kafka.log import KafkaLog
 from connectors.log import TopicSpec
-from dwcp.client.http import post_json
+from dwcp.client.http import get_json, post_json
 from dwcp.demo.cluster import DemoRegion
 from schemas.errors import NodeError
 from schemas.framing import PREFIX_BYTES, IdKind, SchemaName, schema_id_of
@@ -36,6 +36,7 @@ TOPIC: Final = "vms"
 PUT: Final = "put"
 JSON_ROW: Final = "JSON row"
 AVRO_ROW: Final = "Avro row"
+BYTES_ROW: Final = "bytes row"  # the same JSON, which the table is told not to inspect
 FLEET_SIZE: Final = 20_000
 _BACKLOG_ROW: Final = b'{"customer":%d,"status":"paid","total":%d.%02d,"currency":"EUR"}'
 _AVRO_TYPES: Final = {str: "string", int: "long", float: "double", bool: "boolean"}
@@ -46,21 +47,28 @@ async def measure_costs(
 ) -> list[Row]:
     """Return the costs of changing known VMs as puts and as rows."""
     rows = []
-    for name in (PUT, JSON_ROW, AVRO_ROW):
+    for name in (PUT, JSON_ROW, AVRO_ROW, BYTES_ROW):
         progress(f"{name}: {change_count:,} changes of known VMs, beside the other cases")
-        fleet = Fleet(FLEET_SIZE, ORIGIN, partition_count)
-        # No VM comes twice in a fetch, where a table would save the first of its changes.
-        order = itertools.cycle(random.Random(1).sample(fleet.ids, FLEET_SIZE))
-        vms = [*itertools.islice(order, change_count)]
-        if name == PUT:
-            totals = await _measure_puts(fleet, vms, partition_count)
-        else:
-            totals = await _measure_rows(fleet, vms, partition_count, is_avro=name == AVRO_ROW)
-        wrong = totals.pop("wrong")
-        figures = {key: round(total / change_count, 1) for key, total in totals.items()}
-        rows.append({"name": name, "fleet": FLEET_SIZE, **figures, "wrong": wrong})
-        progress(f"{name}: {figures}")
+        rows.append(await measure_cost(name, change_count, partition_count))
+        progress(f"{name}: {rows[-1]}")
     return rows
+
+
+async def measure_cost(
+    name: str, change_count: int, partition_count: int, commit: str | None = None
+) -> Row:
+    """Return the cost of one case, with the nodes of a commit; None for this source tree."""
+    fleet = Fleet(FLEET_SIZE, ORIGIN, partition_count)
+    # No VM comes twice in a fetch, where a table would save the first of its changes.
+    order = itertools.cycle(random.Random(1).sample(fleet.ids, FLEET_SIZE))
+    vms = [*itertools.islice(order, change_count)]
+    if name == PUT:
+        totals = await _measure_puts(fleet, vms, partition_count, commit)
+    else:
+        totals = await _measure_rows(name, fleet, vms, partition_count, commit)
+    wrong = totals.pop("wrong")
+    figures = {key: round(total / change_count, 1) for key, total in totals.items()}
+    return {"name": name, "fleet": FLEET_SIZE, **figures, "wrong": wrong}
 
 
 async def measure_load(row_count: int, partition_count: int) -> Row:
@@ -90,8 +98,10 @@ async def measure_load(row_count: int, partition_count: int) -> Row:
     }
 
 
-async def _measure_puts(fleet: Fleet, vms: Sequence[str], partition_count: int) -> Row:
-    async with two_regions(1, partition_count, None) as regions:
+async def _measure_puts(
+    fleet: Fleet, vms: Sequence[str], partition_count: int, commit: str | None
+) -> Row:
+    async with two_regions(1, partition_count, commit) as regions:
         messages = await asyncio.to_thread(fleet.messages, Shape.PUT, fleet.ids)
         await regions.write(messages, fleet.change_count)
         messages = await asyncio.to_thread(fleet.messages, Shape.PUT, vms)
@@ -102,11 +112,12 @@ async def _measure_puts(fleet: Fleet, vms: Sequence[str], partition_count: int) 
 
 
 async def _measure_rows(
-    fleet: Fleet, vms: Sequence[str], partition_count: int, *, is_avro: bool
+    name: str, fleet: Fleet, vms: Sequence[str], partition_count: int, commit: str | None
 ) -> Row:
-    async with _regions(partition_count, has_registries=is_avro) as regions:
+    is_avro = name == AVRO_ROW
+    options = {"value_format": "bytes"} if name == BYTES_ROW else {}
+    async with _regions(partition_count, commit, has_registries=is_avro) as regions:
         encode = await _avro_writer(regions.origin, fleet) if is_avro else str.encode
-        known_count = FLEET_SIZE + is_avro  # the schema is an entity too
 
         def changes_of(changed: Sequence[str]) -> list[Message]:
             """Call it in a thread, because the link's proxy runs in this event loop."""
@@ -117,9 +128,11 @@ async def _measure_rows(
             await regions.settle(change_count)
 
         for region in (regions.origin, regions.peer):
-            await _declare(region)
-        await write(await asyncio.to_thread(changes_of, fleet.ids), known_count)
+            await _declare(region, **options)
+        await write(await asyncio.to_thread(changes_of, fleet.ids), FLEET_SIZE)
         messages = await asyncio.to_thread(changes_of, vms)
+        # Besides its rows, a table has entities of its own, such as its schemas.
+        known_count = (await get_json(regions.origin.url, "/status"))["changes_folded"][ORIGIN]
         before = _counters(regions)
         await write(messages, known_count + len(vms))
         totals, wrong = _since(before, regions), {}
@@ -132,16 +145,19 @@ async def _measure_rows(
 
 
 @contextlib.asynccontextmanager
-async def _regions(partition_count: int, *, has_registries: bool = False) -> AsyncIterator[Regions]:
-    started = two_regions(1, partition_count, None, is_merged=False, has_registries=has_registries)
-    async with started as regions:
+async def _regions(
+    partition_count: int, commit: str | None = None, *, has_registries: bool = False
+) -> AsyncIterator[Regions]:
+    async with two_regions(
+        1, partition_count, commit, is_merged=False, has_registries=has_registries
+    ) as regions:
         async with KafkaLog({"bootstrap_servers": regions.origin.broker.bootstrap}) as log:
             await log.create_topics([TopicSpec(TOPIC, partition_count)])
         yield regions
 
 
-async def _declare(region: DemoRegion) -> None:
-    await post_json(region.url, "/tables", {"topic": TOPIC})
+async def _declare(region: DemoRegion, **options: str) -> None:
+    await post_json(region.url, "/tables", {"topic": TOPIC, **options})
 
 
 def _counters(regions: Regions) -> Row:
