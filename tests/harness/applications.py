@@ -13,6 +13,7 @@ from tests.harness.mirror_run import WAIT_S
 
 _STREAMS_VERSION = "4.4.0"  # as in applications.lock
 _HERE = Path(__file__).parent
+_PROGRAMS = ("CountWords", "JoinTable", "UseSchemaHistory")
 _LOG_SETTINGS = """\
 appender.console.type = Console
 appender.console.name = STDERR
@@ -33,7 +34,7 @@ class Applications:
         jars += ensure_jars(cache_folder() / "applications", pins=pins)
         class_path = os.pathsep.join(map(str, (folder, *jars)))
         (folder / "log4j2.properties").write_text(_LOG_SETTINGS)
-        sources = [_HERE / "CountWords.java", _HERE / "UseSchemaHistory.java"]
+        sources = [_HERE / f"{name}.java" for name in _PROGRAMS]
         compiler = ["javac", "-J-XX:TieredStopAtLevel=1", "--release", "17", "-proc:none"]
         subprocess.run([*compiler, "-cp", class_path, "-d", folder, *sources], check=True)
         java = find_java()
@@ -54,6 +55,14 @@ class Applications:
                 assert process.wait(WAIT_S) == 0
             finally:
                 process.kill()
+
+    def join_table(self, kafka, stream, table):
+        """Return the row that each record of `stream` finds in a `KTable`, by its `Long` key."""
+        count = sum(map(len, kafka.records(stream).values()))
+        command = [*self._java, "JoinTable", kafka.config["bootstrap.servers"], stream, table]
+        lines = subprocess.check_output([*command, str(count)], text=True, timeout=WAIT_S)
+        pairs = (line.split("=") for line in lines.splitlines())
+        return {int(key): bytes.fromhex(row) for key, row in pairs if row}
 
     def schema_history(self, kafka, topic, *steps, empty_polls=WAIT_S * 10):
         """Return the finished process of `UseSchemaHistory.java`. A poll takes 0.1 s."""

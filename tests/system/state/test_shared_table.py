@@ -5,6 +5,7 @@ import datetime as dt
 import decimal
 import itertools
 import json
+import shutil
 import time
 import uuid
 from collections import Counter, defaultdict
@@ -12,13 +13,14 @@ from random import Random
 
 import pytest
 from confluent_kafka import Producer
-from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
+from confluent_kafka.schema_registry import Schema, SchemaReference, SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 
 from dwcp.client.http import post_json
 from dwcp.demo.registries import Registries
 from schemas.state_records import changes_of
+from tests.harness.applications import Applications
 from tests.harness.asking import shown
 from tests.harness.cli import typed
 from tests.harness.oracles.shared_table import HOUR_MS, SharedTable, Write
@@ -52,6 +54,9 @@ FIRST = record(
 )
 NOTE = {"name": "note", "type": ["null", "string"], "default": None}
 SECOND = FIRST | {"fields": [*FIRST["fields"], NOTE]}
+MONEY = 'syntax = "proto3"; message Money { sint64 cents = 1; }'
+CUSTOMER = """syntax = "proto3"; import "money.proto";
+message Lead {} message Customer { string name = 1; Money balance = 2; }"""
 
 
 def now_ms():
@@ -231,6 +236,44 @@ async def test_two_regions_write_avro_through_a_cut_a_schema_change_and_kills(sh
         assert not any(shop.kafka.records("dwcp.deadletter").values())
         for node in shop.region.nodes:
             await shown(node.url, "/status", lambda status: status["health"] == "ok")
+
+
+def customer(schema_id, name):
+    """Return a value in Confluent's framing, whose indexes name the schema's second message."""
+    return b"\0" + schema_id.to_bytes(4) + b"\2\2" + bytes([10, len(name)]) + name.encode()
+
+
+@pytest.mark.long("simulation/test_tables.py, without Kafka Streams and a real registry")
+@pytest.mark.skipif(not shutil.which("javac"), reason="needs javac")
+async def test_a_ktable_finds_all_rows_with_long_keys_and_its_own_protobuf_ids(shops, tmp_path):
+    _, _, east, west = shops
+    keys = {number: number.to_bytes(8, signed=True) for number in (-(2**63), *range(-5, 300))}
+    numbers, names, schema_ids = [*keys], {}, {}
+    for shop, written in ((east, numbers[:200]), (west, numbers[100:])):
+        shop.registry.register_schema("money.proto", Schema(MONEY, "PROTOBUF"))
+        schema = Schema(CUSTOMER, "PROTOBUF", [SchemaReference("money.proto", "money.proto", 1)])
+        schema_id = schema_ids[shop] = shop.registry.register_schema("customers-value", schema)
+        names |= {number: f"{shop.region.name} {number}" for number in written}
+        shop.kafka.create("customers", 3)
+        shop.kafka.write("customers", [(keys[n], customer(schema_id, names[n])) for n in written])
+        assert (await typed("table add customers --key-format long", shop.region)).exit_code == 0
+    assert schema_ids[east] != schema_ids[west]
+
+    def join(shop):
+        rows = {number: customer(schema_ids[shop], name) for number, name in names.items()}
+
+        def has_all_rows():
+            records = itertools.chain(*shop.kafka.records("dwcp.table.customers").values())
+            return {r.key: r.value for r in records} == {keys[n]: row for n, row in rows.items()}
+
+        eventually(has_all_rows, f"the rows in {shop.region.name}")
+        shop.kafka.create("visits", 3)
+        shop.kafka.write("visits", [(key, b"visit") for key in keys.values()])
+        assert applications.join_table(shop.kafka, "visits", "dwcp.table.customers") == rows
+
+    applications = await asyncio.to_thread(Applications, tmp_path)
+    for shop in (east, west):
+        await asyncio.to_thread(join, shop)
 
 
 async def test_committed_json_rows_arrive_and_leave_no_lag(east, west):
