@@ -50,7 +50,7 @@ def drop(
         if dry_run:
             return
         _confirm(plan)
-    progress_console.print(f"dropping {topic} in all regions")
+    progress_console.print(f"asking all regions to drop {topic}")
     done = asyncio.run(until_dropped(url, topic, access, _show_progress))
     if as_json:
         emit_json(done)

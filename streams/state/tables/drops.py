@@ -96,7 +96,7 @@ class Drop(NamedTuple):
         return (
             f"it has records from before {_moment(self.early_until_ms)}, when its dropped table "
             f"ended, and these cannot be ordered against {rivals}. Produce the rows again and "
-            "give `--old-rows skip`, give `--old-rows load` if any of a key's rows may win, or "
+            "give `--old-rows skip`, give `--old-rows load` although an older row may then win, or "
             f"wait until {_moment(self.time_ms + EARLY_MS)}"
         )
 

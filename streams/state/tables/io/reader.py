@@ -313,7 +313,7 @@ class RowReader:
         if (given := self.given_schemas.get(part)) is not None:
             return read(lambda _: [given])
         if self._ids is None:
-            remedy = "set state.schema_registry.url"
+            remedy = f"set state.schema_registry.url, or --{part}-format bytes if that is no id"
             error = NoRegistryError(f"its {part} names {names[0]} of a registry: {remedy}")
             raise error.logged_as(remedy)  # the id may be the beginning of a binary key
         # A record's own time may be an event's, and so says nothing of when its id was given out.
