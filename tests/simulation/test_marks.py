@@ -12,7 +12,7 @@ from tests.harness.mutants.planting import planted
 from tests.harness.oracles.marks import Kind
 from tests.harness.simulated.marked.run import run_marks
 
-SEEDS = (1, 3, 5)
+SEEDS = (1, 3, 5, 9)
 TOPICS = ("baselines", "deadletter", "log", "merged", "replica.state", "snapshots", "state", "wal")
 JUDGED = {
     *(f"withheld {kind}" for kind in Kind if kind is not Kind.REFUSED),

@@ -18,6 +18,7 @@ QUERY: Final = QueryKind("erasures", Reveals.NOTHING_RESTRICTED)
 ANSWER_S: Final = 20.0
 URGENT_S: Final = 3.0  # while a link waits
 PAUSE_MAX_S: Final = 2.0
+_FAILURES_MAX: Final = 10  # outlast a reconnect: a region that lacks our report asks only hourly
 _ENTRIES_AT_ONCE: Final = 200
 _CHARS_AT_ONCE: Final = 128 << 10
 
@@ -69,7 +70,8 @@ class Spreading:
             except (LogError, MalformedMessageError):  # health names a region that stays silent
                 untold.update(batch)
                 failure_count += 1
-                self._drop_settled(untold)
+                if failure_count >= _FAILURES_MAX:
+                    self._drop_settled(untold)
                 await asyncio.sleep(backoff_s(failure_count, PAUSE_MAX_S))
         del self._untold[region]
 
