@@ -82,6 +82,7 @@ COMMANDS = [
     ("table add prices", 0, "is a table"),
     ("table list", 0, "prices"),
     ("table remove prices", 0, "prices"),
+    ("table drop prices --yes", 3, "no region has a trace"),
     ("failover --from west --to east --url {east} --dry-run", 0, "Nothing was changed"),
     ("failback --from east --to west --url {west} --source-url {east}", 3, "failover"),
     (f"mirror add {RULE} --same-name", 0, "will be copied"),
