@@ -16,6 +16,11 @@ def murmur2(key: bytes) -> int:
     return kernel.murmur2(bytes(key))  # the compiled one takes no other buffer
 
 
+def partition_of_key(key: bytes, partition_count: int) -> int:
+    """Return the partition that Java's partitioner chooses for a record key."""
+    return (murmur2(key) & 0x7FFFFFFF) % partition_count
+
+
 @functools.lru_cache(maxsize=65_536)  # without the compiled kernel, murmur2 is slow
 def partition_of(entity_id: str, partition_count: int) -> int:
     """Return the partition of an entity.
@@ -24,7 +29,7 @@ def partition_of(entity_id: str, partition_count: int) -> int:
         >>> partition_of("vm-17", 4)
         2
     """
-    return (kernel.murmur2(entity_id.encode()) & 0x7FFFFFFF) % partition_count
+    return partition_of_key(entity_id.encode(), partition_count)
 
 
 def key_space_of(entity_id: str) -> str:

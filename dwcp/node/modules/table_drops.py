@@ -10,7 +10,7 @@ from streams.web.table_drops import add_routes
 
 
 class TableDropsModule(Module):
-    """It follows the links and the services, whose routes and queries it needs."""
+    """The module of drops. It follows the links and services, whose routes and queries it needs."""
 
     health_name = "state"
 

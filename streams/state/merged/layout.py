@@ -17,7 +17,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple, Self
 
 from connectors.log import NewRecord
-from schemas.partitioning import murmur2
+from schemas.partitioning import partition_of_key
 
 KEYED_VERSION_DIGITS: Final = 17
 
@@ -56,7 +56,7 @@ class TopicLayout(NamedTuple):
 
     def partition_of(self, key: bytes, own: int) -> int:
         """Return where that publisher writes a key."""
-        return (murmur2(key) & 0x7FFFFFFF) % self.key_partitions if self.key_partitions else own
+        return partition_of_key(key, self.key_partitions) if self.key_partitions else own
 
     def placed(self, records: Iterable[NewRecord], own: int) -> dict[int, list[NewRecord]]:
         """Divide that publisher's records by partition, in their order."""

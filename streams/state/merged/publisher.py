@@ -44,7 +44,7 @@ from streams.state.merged.output import Delete, LeftOutError, Output, ReadConten
 from streams.state.merged.records import RESERVED_VERSIONS, home_of
 from streams.state.merged.rounds import Rounds
 from streams.state.merged.takeover import POLL_S, WAIT_S, catch_up, check_not_foreign, foreign_error
-from streams.state.merged.watches import Bounds, KeyedWatch, OwnPartitionWatch, TopicWatch
+from streams.state.merged.watches import Bounds, KeyedWatch, OwnPartitionWatch, PublisherWatch
 from streams.state.partitions.lifecycle import Phase
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.format import MergedNote
@@ -130,7 +130,7 @@ class MergedPublisher:
 
     @property
     def misplaced(self) -> int | None:
-        """See `TopicWatch`."""
+        """See `PublisherWatch`."""
         return self._watch.misplaced
 
     async def run(self) -> None:
@@ -188,7 +188,7 @@ class MergedPublisher:
                     self.behind_since_s = self._changed_since_s if self._changed else now_s()
                     return layout
 
-    def _new_watch(self) -> TopicWatch:
+    def _new_watch(self) -> PublisherWatch:
         shared = self._shared
         common = (self._log, shared.rounds, shared.id_prefix, self.layout, self._partition)
         if self.layout.key_partitions:

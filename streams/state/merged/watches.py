@@ -31,8 +31,10 @@ OTHERS_S: Final = 3.0  # for the transactions that other publishers have open at
 Bounds = Mapping[int, PartitionOffsets]
 
 
-class TopicWatch(abc.ABC):
-    """Of one attempt of one publisher. It raises `LogError` if the topic must be compared anew.
+class PublisherWatch(abc.ABC):
+    """The watch over a topic during one attempt of one publisher.
+
+    It raises `LogError` if the topic must be compared anew.
 
     Attributes:
         misplaced: A partition in which another producer has put a key that belongs elsewhere.
@@ -115,8 +117,8 @@ class TopicWatch(abc.ABC):
         return LogUnavailableError(f"{self._topic}/{number} has lost records, and is filled again")
 
 
-class OwnPartitionWatch(TopicWatch):
-    """For a partition that has one publisher.
+class OwnPartitionWatch(PublisherWatch):
+    """The watch over a partition that has one publisher.
 
     Another producer's records show as offsets that our records and commit markers do not account
     for. All keys since the last check are then doubtful.
@@ -138,7 +140,7 @@ class OwnPartitionWatch(TopicWatch):
         self._uncommitted = range(0)  # at the last check
 
     async def begin(self) -> Bounds:
-        """See `TopicWatch`."""
+        """See `PublisherWatch`."""
         bounds = await self._bounds()
         await self._accept(bounds, bounds)
         end = bounds[self._own].high_watermark
@@ -146,10 +148,10 @@ class OwnPartitionWatch(TopicWatch):
         return bounds
 
     def note_read(self, contents: ReadContents) -> None:
-        """See `TopicWatch`. The offsets tell all that is needed."""
+        """See `PublisherWatch`. The offsets tell all that is needed."""
 
     def note_written(self, append: Append, offsets: Sequence[int]) -> None:
-        """See `TopicWatch`."""
+        """See `PublisherWatch`."""
         super().note_written(append, offsets)
         taken = len(offsets) + 1  # with the commit marker
         self._unchecked = range(self._unchecked.start, self._unchecked.stop + taken)
@@ -177,8 +179,8 @@ class OwnPartitionWatch(TopicWatch):
         return keys
 
 
-class KeyedWatch(TopicWatch):
-    """For a keyed topic, where offsets prove nothing, because all publishers share its partitions.
+class KeyedWatch(PublisherWatch):
+    """The watch over a keyed topic. All publishers share its partitions, so offsets prove nothing.
 
     So the new batches are searched for stray keys, which may be any publisher's. And the others
     may fill the place of lost records, so after an election our last records are looked up.
@@ -194,7 +196,7 @@ class KeyedWatch(TopicWatch):
         self._latest_checked = dict(self._latest)
 
     async def begin(self) -> Bounds:
-        """See `TopicWatch`."""
+        """See `PublisherWatch`."""
         bounds = later = await self._bounds()
         for _ in range(round(OTHERS_S / POLL_S)):
             if all(later[n].last_stable_offset >= one.high_watermark for n, one in bounds.items()):
@@ -207,13 +209,13 @@ class KeyedWatch(TopicWatch):
         return bounds
 
     def note_read(self, contents: ReadContents) -> None:
-        """See `TopicWatch`."""
+        """See `PublisherWatch`."""
         self.misplaced = contents.misplaced
         self._latest = {n: (record.offset, record) for n, record in contents.last_records.items()}
         self._latest_checked = dict(self._latest)
 
     def note_written(self, append: Append, offsets: Sequence[int]) -> None:
-        """See `TopicWatch`."""
+        """See `PublisherWatch`."""
         super().note_written(append, offsets)
         self._latest[append.partition] = (offsets[-1], append.records[-1])
 

@@ -11,7 +11,7 @@ VALID_MS: Final = AGE_MS_MAX  # a delete that follows the choice is remembered f
 
 
 class BacklogChoice(NamedTuple):
-    """It holds for what the input had when it was made, so a later backlog asks again.
+    """An operator's choice for the records that the input had then; a later backlog asks again.
 
     Attributes:
         topic_id: Of the input; empty if the region lacked it.

@@ -55,7 +55,7 @@ class _Found(NamedTuple):
 
 
 class OutputLayouts:
-    """Of one table on one node. Its coroutines raise `DwcpError`."""
+    """The layouts of one table's output, on one node. Its coroutines raise `DwcpError`."""
 
     def __init__(self, context: TableContext, table: Table) -> None:
         self._context = context

@@ -7,7 +7,7 @@ from typing import Final
 
 from connectors.log import Log, LogRecord, PartitionOffsets
 from connectors.records import batches_until
-from schemas.partitioning import murmur2
+from schemas.partitioning import partition_of_key
 from streams.state.crdt.entity import Entity
 from streams.state.merged.layout import TopicLayout
 from streams.state.merged.output import Delete, ReadContents
@@ -82,8 +82,7 @@ class OutputReader:
 
     def owner_of(self, entity_id: str) -> int:
         """Return the state partition of a row, or the one that looks after a stranger's key."""
-        text = entity_id.encode(errors="surrogatepass")
-        return (murmur2(text) & 0x7FFFFFFF) % self._state_partitions
+        return partition_of_key(entity_id.encode(errors="surrogatepass"), self._state_partitions)
 
     async def read(self, reading: OutputReading) -> None:
         """Fill a reading; raises `LogError`."""
