@@ -109,7 +109,7 @@ def _trouble(publisher: MergedPublisher, behind_s: float) -> str:
     if publisher.misplaced is not None:
         return (
             f"cannot mend partition {publisher.misplaced}, where another producer has put a key "
-            "that belongs elsewhere: delete the topic, which is then filled again"
+            "that belongs elsewhere: stop the consumers and delete the topic, which is filled again"
         )
     for entity_id, why in () if publisher.output.is_waiting else publisher.left_out.items():
         name = name_by_last_write(publisher.owned.state.read(entity_id), publisher.owned.number)
