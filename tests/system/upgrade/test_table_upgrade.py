@@ -104,7 +104,7 @@ async def test_no_node_writes_one_layout_into_an_output_of_the_other(tmp_path, b
             assert {partition_of(f"orders/{one.key.decode()}", state_count) for one in records} == {
                 partition
             }
-        await until_said("advice", f"delete {OUTPUT}")
+        await until_said("advice", f"stop the consumers of {OUTPUT}, delete it")
 
         kafka.delete(OUTPUT)
         await until_said("troubles", OUTPUT)
