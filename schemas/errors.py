@@ -93,6 +93,17 @@ class DwcpError(Exception):
         self.text_without_values = text_without_values
         return self
 
+    def release_frames(self) -> None:
+        """Drop its traceback and those of its causes, because it is kept as a value.
+
+        The frame that has caught an error usually holds it too. That cycle keeps the variables of
+        all callers, until the cycle collector gets to them.
+        """
+        error: BaseException | None = self
+        while error is not None and error.__traceback__ is not None:
+            error.__traceback__ = None
+            error = error.__context__
+
     @property
     def reason(self) -> str:
         """Name this kind of error in one word, for metrics, dead letters and JSON."""

@@ -13,6 +13,7 @@ from structlog.testing import capture_logs
 from connectors.log import NewRecord
 from connectors.records import PORTION_RECORDS
 from schemas.partitioning import partition_of
+from schemas.safe_text import safe_traceback
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.state.partitions import recent_letters
 from streams.state.partitions.applying import owed_letters, runs
@@ -91,6 +92,18 @@ async def test_a_flood_takes_one_append_and_one_line_in_each_region(
     counts = [line["count"] for line in lines if line["event"] == "deadletter"]
     assert counts == [COUNT] * (1 + is_shipped)
     assert ams.partition.state.fingerprint == iad.partition.state.fingerprint
+
+
+@pytest.mark.parametrize("values", [values for values, _ in FLOODS.values()], ids=FLOODS)
+async def test_the_errors_of_a_flood_keep_no_frames_for_the_cycle_collector(sites, values):
+    ams, _ = sites
+    await produce(ams, [GOOD, *values])
+    writer = ams.manager.context.letters
+    with patch.object(writer, "write", wraps=writer.write) as write:
+        await ams.settle()
+
+    (error,) = [letter.error for call in write.call_args_list for letter in call.args[0]]
+    assert safe_traceback(error).count('File "') == 0
 
 
 async def test_strays_in_the_replica_topic_take_one_append(sites):

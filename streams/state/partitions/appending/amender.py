@@ -137,6 +137,7 @@ class Amender:
             self._has_news = True
             self.changes_end = record.offset + 1
         for refusal in self.amending.take_refusals():
+            refusal.error.release_frames()
             self._letters.append((record, refusal))
             self._letter_bytes += record.size_bytes
             self._snapshots.receipts.note_refusal(record, refusal.version[3], refusal.error)

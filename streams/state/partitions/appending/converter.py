@@ -207,6 +207,7 @@ class Converter:
             try:
                 name, event = await self._decode(record)
             except EventError as error:
+                error.release_frames()
                 refused.append((self._place_of(record), record, error))
                 continue
             except SchemaRegistryError as error:

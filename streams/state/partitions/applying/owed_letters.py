@@ -38,6 +38,7 @@ class OwedLetters:
 
     def add(self, letter: Letter) -> None:
         """Owe a letter. No `await` may stand between this and the applying of its record."""
+        letter.error.release_frames()
         self._letters.append(letter)
         self._added_bytes += letter.record.size_bytes
 

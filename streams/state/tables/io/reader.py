@@ -194,6 +194,7 @@ class RowReader:
             fetched.rows[number].append(taken)
         except (EventError, RecordTooLargeError) as error:
             if offset >= wanted.get(number, offset + 1):
+                error.release_frames()
                 fetched.letters.append((Place(self._table.topic, partition, offset), record, error))
 
     async def _source_of(self, record: LogRecord) -> EventSource | None:
