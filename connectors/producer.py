@@ -14,7 +14,7 @@ Example:
 import asyncio
 import functools
 import os
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from types import TracebackType
@@ -28,7 +28,7 @@ from connectors.ciphertext.clear_text import GIVE_KEYS, refuse_clear_text
 from connectors.encrypted_key_spaces import EncryptedKeySpaces
 from connectors.encryption import Encryption
 from connectors.log import Log, NewRecord
-from connectors.producing.batch_accumulator import BatchAccumulator, Waiting, size_bytes
+from connectors.producing.batch_accumulator import BatchAccumulator
 from connectors.producing.batch_sender import (
     WAIT_MS_MAX,
     BatchSender,
@@ -115,7 +115,7 @@ class StateProducer:
         settings: ProducerSettings | None = None,
         encryption: Encryption | None = None,
         clock_of: Callable[[int], BrokerClock] | None = None,
-        encrypted: Callable[[], Container[str]] | None = None,
+        encrypted: Callable[[], Collection[str]] | None = None,
     ) -> None:
         self._log = log
         self._region = region
@@ -435,13 +435,11 @@ class StateProducer:
                 follows this producer's last change of the entity, and does not fail.
             writer: On whose behalf it is sent. Its id then begins with `WRITER@`.
         """
-        self._check_open()
-        if is_timed(change):
-            return await self._queue(change, 0, writer=writer)
-        if self._observed:
+        if self._observed and not is_timed(change):
+            self._check_open()
             async with self._in_order:
                 await self._pass_observed(change)
-        return await self._queue(change, after, writer=writer)
+        return await self._queue(change, after, 0, writer)
 
     async def _pass_observed(self, change: StateChange) -> None:
         try:
@@ -474,15 +472,16 @@ class StateProducer:
             "entity_type": entity_type,
             "operation": operation,
             "document": None,
-            "deltas": [],
+            "deltas": (),  # with a list, the garbage collector would track the change
             "hybrid_timestamp": None,
             "origin_region": self._region,
             **content,
         }
         check_integers(change["document"], change["deltas"])
         drafted: StateChange = change
-        if self._encryption is None or not self._encryption.covers(entity_id):
-            refuse_clear_text(drafted, self._encrypted(), GIVE_KEYS)
+        encrypted = self._encrypted()
+        if encrypted and (self._encryption is None or not self._encryption.covers(entity_id)):
+            refuse_clear_text(drafted, encrypted, GIVE_KEYS)
         return drafted
 
     def _change_id(self, change: StateChange, sequence: int, writer: str) -> str:
@@ -515,25 +514,20 @@ class StateProducer:
     async def _queue(
         self, change: StateChange, after: int | None, old_stamp: int = 0, writer: str = ""
     ) -> asyncio.Future[Dot]:
+        self._check_open()
         await self._unsettled.room.acquire()
-        try:
-            self._check_open()  # it may have closed while we waited
-        except DwcpError:
+        if self._is_closing:  # since we began to wait
             self._unsettled.room.release()
-            raise
+            self._check_open()
         self._sequence += 1
         has_event_time = is_timed(change)
         suffix = TIMED if has_event_time else LATE if old_stamp else ""
         change["change_id"] = f"{self._name_for(writer)}/{self._sequence}{suffix}"
         self.last_change = change
         self._queued_count += 1
-        stored = self._unsettled.add()
-        trace = traceparent.get()
-        waiting = Waiting(
-            change, size_bytes(change), stored, trace, has_event_time, after, old_stamp
-        )
-        self._pending[self._partition_of(change["entity_id"])].add(waiting)
-        return stored
+        waiting = self._unsettled.add(change, after, old_stamp, is_timed=has_event_time)
+        self._pending[partition_of(change["entity_id"], len(self._pending))].add(waiting)
+        return waiting
 
     async def _run_flusher(self, partition: int) -> None:
         try:
@@ -557,10 +551,12 @@ class StateProducer:
             batch = pending.take()
             await self._senders[partition].send(batch)
             self._queued_count -= len(batch)
+            for waiting in batch:
+                del waiting.change
 
 
 def _with_times(change: StateChange, written: Mapping[str, Any]) -> StateChange:
     """Add `event_time` and `ttl_s` after the encryption: nodes without keys have to read them."""
     change = with_event_time(change, written)
-    change["deltas"] += lifetime_deltas(written)
+    change["deltas"] = [*change["deltas"], *lifetime_deltas(written)]
     return change

@@ -6,7 +6,7 @@ or what its clock says: so all regions accept and refuse exactly the same change
 
 import json
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, Literal, NotRequired, TypedDict
 
 import orjson
@@ -81,7 +81,7 @@ class StateChange(TypedDict):
     key_space: NotRequired[str]
     operation: Operation
     document: str | None
-    deltas: list[FieldDelta]
+    deltas: Sequence[FieldDelta]
     base_version: NotRequired[int | None]
     hybrid_timestamp: int | None
     origin_region: str

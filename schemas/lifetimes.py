@@ -58,5 +58,5 @@ def join_lifetime(change: StateChange) -> StateChange:
     if TTL not in change:
         return change
     joined = change.copy()
-    joined["deltas"] = change["deltas"] + lifetime_deltas({TTL: joined.pop(TTL)})
+    joined["deltas"] = [*change["deltas"], *lifetime_deltas({TTL: joined.pop(TTL)})]
     return joined

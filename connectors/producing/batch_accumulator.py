@@ -2,29 +2,8 @@
 
 import asyncio
 from collections import deque
-from dataclasses import dataclass
 
-from schemas.changes import StateChange
-from schemas.ids import Dot
-
-
-@dataclass(slots=True)
-class Waiting:
-    """A change, who wants to know its place, and the trace that it belongs to.
-
-    Attributes:
-        is_timed: The change has its event's time.
-        after: The stamp that it has to win over; None: this producer's last one of the entity.
-        old_stamp: What it was stamped with when it was first sent, if it has to keep that.
-    """
-
-    change: StateChange
-    size_bytes: int
-    stored: asyncio.Future[Dot]
-    trace: str
-    is_timed: bool
-    after: int | None
-    old_stamp: int
+from connectors.producing.unsettled import Waiting
 
 
 class BatchAccumulator:
@@ -86,18 +65,3 @@ class BatchAccumulator:
             self.is_full.set()
         else:
             self.is_full.clear()
-
-
-def size_bytes(change: StateChange) -> int:
-    """Return about how many bytes a change adds to a batch."""
-    size = 128 + _utf8_bytes(change["entity_id"]) + _utf8_bytes(change["document"] or "")
-    for delta in change["deltas"]:
-        value = delta["value"]
-        text = value["json"] if isinstance(value, dict) else value
-        size += 16 + _utf8_bytes(delta["path"])
-        size += _utf8_bytes(text) if isinstance(text, str) else 0
-    return size
-
-
-def _utf8_bytes(text: str) -> int:
-    return len(text) if text.isascii() else len(text.encode())

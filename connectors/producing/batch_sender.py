@@ -21,8 +21,8 @@ from connectors import tracing
 from connectors.broker_clock import BrokerClock
 from connectors.encryption import Encryption
 from connectors.log import Appended, NewRecord
-from connectors.producing.batch_accumulator import Waiting
 from connectors.producing.differ import Differ
+from connectors.producing.unsettled import Waiting
 from schemas.changes import AGE_MS_MAX, DRIFT_MS_MAX, StateChange, only_overwrites, overwrites
 from schemas.clocks import pack_stamp, stamp_wall_ms
 from schemas.errors import (
@@ -127,8 +127,8 @@ class BatchSender:
             error = event_time_error(waiting.change, now_ms) if waiting.is_timed else None
             if error is None:
                 timely.append(waiting)
-            elif not waiting.stored.done():
-                waiting.stored.set_exception(error)
+            elif not waiting.done():
+                waiting.set_exception(error)
         return timely
 
     async def _stamped(self, taken: Sequence[Waiting]) -> list[StateChange]:
@@ -179,22 +179,19 @@ class BatchSender:
             error = OutcomeUnknownError(f"Kafka's clock jumped, and sending again failed: {error}")
         self.failed_count += len(taken)
         for waiting in taken:
-            if not waiting.stored.done():
-                waiting.stored.set_exception(error)
+            if not waiting.done():
+                waiting.set_exception(error)
 
     def _hiding(self, taken: Sequence[Waiting], stamps: Sequence[int]) -> dict[str, int]:
         """Return the stamps that hide changes, by entity."""
         hiding: dict[str, int] = {}
         for waiting, stamp in zip(taken, stamps, strict=True):
-            entity_id, after = waiting.change["entity_id"], self._after(waiting)
+            entity_id, after = waiting.change["entity_id"], waiting.after
+            if after is None:
+                after = self._last_stamps.get(entity_id, 0)
             if stamp < after and overwrites(waiting.change):
                 hiding[entity_id] = max(after, hiding.get(entity_id, 0))
         return hiding
-
-    def _after(self, waiting: Waiting) -> int:
-        if waiting.after is not None:
-            return waiting.after
-        return self._last_stamps.get(waiting.change["entity_id"], 0)
 
     async def _wait_past(self, changes: Sequence[StateChange], hiding: Sequence[int]) -> None:
         """Wait until what is appended next wins over these stamps, unless they are far ahead."""
@@ -204,30 +201,30 @@ class BatchSender:
         await self.clock.wait_past(max(near_ms, default=0))
 
     def _settle(self, waiting: Waiting, stamp: int, hiding: dict[str, int], dot: Dot) -> None:
-        change, stored = waiting.change, waiting.stored
+        change = waiting.change
         entity_id = change["entity_id"]
         change["hybrid_timestamp"] = stamp
-        if overwrites(change) and not (waiting.is_timed and stored.done()):
+        if overwrites(change) and not (waiting.is_timed and waiting.done()):
             if entity_id in hiding and stamp < (after := waiting.after or 0):
                 what = f"the change is stored, but entity {entity_id!r}"
-                if not stored.done():
-                    stored.set_exception(clock_too_far(what, stamp_wall_ms(after - stamp)))
+                if not waiting.done():
+                    waiting.set_exception(clock_too_far(what, stamp_wall_ms(after - stamp)))
                 return
             self._last_stamps[entity_id] = max(stamp, self._last_stamps.pop(entity_id, 0))
             if len(self._last_stamps) > self._entities_max:
                 self._last_stamps.popitem(last=False)
-        if not stored.done():
-            stored.set_result(dot)
+        if not waiting.done():
+            waiting.set_result(dot)
 
 
 def _fail_if_overtaken(taken: Sequence[Waiting], time_ms: int) -> None:
     """Fail the timed changes that a jump of the broker's clock has put beyond their limits."""
     for waiting in taken:
-        change, stored = waiting.change, waiting.stored
+        change = waiting.change
         error = event_time_error(change, time_ms, AGE_MS_MAX) if waiting.is_timed else None
-        if error and not stored.done():
+        if error and not waiting.done():
             text = f"Kafka's clock jumped, so the change is stored without its order: {error}"
-            stored.set_exception(ClockTooFarError(text))
+            waiting.set_exception(ClockTooFarError(text))
 
 
 def _unsound(

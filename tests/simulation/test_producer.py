@@ -1,6 +1,7 @@
 """`StateProducer` over a log that can be slow, and can fail."""
 
 import asyncio
+import gc
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -459,6 +460,14 @@ async def test_flushing_ends_after_the_callbacks_of_the_futures():
         stored.cancel()
         await states.flush()
         assert len(dots) == 21
+
+
+async def test_a_future_that_its_caller_keeps_holds_no_document():
+    async with producer_on(GatedLog()) as states:
+        stored = await states.put("vm", {"power": "on"})
+        change = states.last_change
+        assert any(held is change for held in gc.get_referents(stored))
+    assert not any(held is change for held in gc.get_referents(stored))
 
 
 async def test_a_change_frees_its_room_once_however_it_ends():
