@@ -7,6 +7,9 @@ from urllib.parse import urlsplit
 
 ALL_HOSTS: Final = "*"
 """A host to listen on: all addresses of the machine, both IPv4 and IPv6."""
+DIALS_IN: Final = "dials-in"
+"""In place of a peer's address: it cannot be dialled, and opens the connections of both ways."""
+DIALS_IN_NEEDS_TLS: Final = "a peer that dials in needs TLS: set link.tls instead of link.plain"
 _BARE_IPV6_URL: Final = re.compile(r"\w+://[0-9a-fA-F]*:[0-9a-fA-F]*:")
 
 

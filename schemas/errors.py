@@ -477,6 +477,10 @@ class NodeUnreachedError(LinkError):
     """
 
 
+class NotDialledError(LinkError):
+    """A peer that is marked `dials-in` has opened no connection. See `dwcp status` there."""
+
+
 class PeerNotReadingError(LinkError):
     """The peer takes nothing, and more waits for it than is allowed."""
 

@@ -52,6 +52,7 @@ TABLE_DROP: Final = Feature("dropping a table", 3, Readers.FEDERATION)
 COPIED_KEYS: Final = Feature("copying regional keys without a rule", 3, Readers.REGION)
 CLOSED_LETTERS: Final = Feature("telling which dead letters are closed", 3, Readers.NODE)
 ALL_GROUPS: Final = Feature("reporting groups that no rule names", 3, Readers.NODE)
+DIALLING_IN: Final = Feature("a peer that dials in", 3, Readers.REGION)
 FEATURES: Final = (
     DETOUR_WAIT,
     SERVICE_CREDENTIALS,
@@ -64,4 +65,5 @@ FEATURES: Final = (
     COPIED_KEYS,
     CLOSED_LETTERS,
     ALL_GROUPS,
+    DIALLING_IN,
 )

@@ -63,6 +63,7 @@ class FrameType(enum.IntEnum):
     GOSSIP = 17
     NODE = 18
     NODES = 19
+    CALL = 20  # it has no payload
 
 
 FRAME_TYPES: Final = {int(kind): kind for kind in FrameType}

@@ -15,6 +15,7 @@ from dwcp.cli.client import (
     region_url,
     region_url_option,
 )
+from dwcp.cli.far_region import explains_far_region
 from dwcp.cli.mirror.assurances import ask_stopped
 from dwcp.cli.mirror.drill import hint_options
 from dwcp.cli.mirror.planned_move import ask_for_choice, cutover_fields, failback_options
@@ -87,6 +88,7 @@ Exit codes:
 @click.option("--source-url", help="A node of the --from region. Default: the saved one.")
 @access_options
 @json_option
+@explains_far_region
 def failback(**options: Any) -> None:
     """Bring home the topics, consumer groups, keys and service logs that a failover took.
 

@@ -18,6 +18,7 @@ from dwcp.client.http import NodeAccess, get_json, post_json
     epilog="""\b
 Examples:
   dwcp federation join sa-east link.sa-east.example:7400 --url http://10.0.0.1:6066
+  dwcp federation join factory dials-in
   dwcp federation list
   dwcp federation leave sa-east
   dwcp federation leave --node eu-west-2
@@ -38,7 +39,7 @@ def federation() -> None:
 
 @federation.command()
 @click.argument("region")
-@click.argument("addresses", nargs=-1, metavar="[HOST:PORT]...")
+@click.argument("addresses", nargs=-1, metavar="[HOST:PORT... | dials-in]")
 @click.option(
     "--from-file", is_flag=True, help="Forget stored addresses, and use those in `peers`."
 )
@@ -64,6 +65,8 @@ def join(  # noqa: PLR0913 - one for each option
     It receives this region's state, including changes that have expired from the topics. A distant
     region that has left needs no address: gossip reaches it again. Addresses that you give are
     stored in Kafka, and override `peers` in every node's file.
+
+    For a region behind NAT, give `dials-in`. It then opens the connections of both directions.
 
     It does not wait for a connection: `dwcp federation list` shows whether the link is up.
     """

@@ -40,10 +40,10 @@ from dwcp.config.residency import ResidencyConfig
 from dwcp.config.rule_names import key_space_problems
 from dwcp.config.state_registry import StateRegistryConfig
 from dwcp.config.tables import TableConfig, table_problems
-from schemas.addresses import ALL_HOSTS, join_address
+from schemas.addresses import ALL_HOSTS, DIALS_IN, DIALS_IN_NEEDS_TLS, join_address
 from schemas.errors import ConfigError, InvalidChangeError
 from schemas.ids import check_region
-from streams.federation.peers import check_address
+from streams.federation.peers import check_address, check_peer_addresses
 from streams.links.shaping import SHARE_MAX
 from streams.mirror.rules.commands import check_target_is_free
 from streams.mirror.rules.fields import make_rule
@@ -63,9 +63,8 @@ def _check_peer(value: object) -> str | list[str]:
         or not addresses
         or len(set(map(str, addresses))) < len(addresses)
     ):
-        raise ValueError("write host:port, or a list of different ones")
-    for address in addresses:
-        check_address(str(address))
+        raise ValueError(f"write host:port, a list of different ones, or {DIALS_IN}")
+    check_peer_addresses(tuple(map(str, addresses)))
     return value if isinstance(value, str) else list(addresses)
 
 
@@ -373,7 +372,8 @@ class RegionConfig(Section):
     web: WebConfig = WebConfig()
     peers: dict[str, Peer] = Field(
         {},
-        description="link address of each neighbouring region: a node's, a balancer's, or a list",
+        description="link address of each neighbouring region: a node's, a balancer's, or a list; "
+        "dials-in: it cannot be dialled, and opens all connections",
     )
     _asks_for_baselines: bool = PrivateAttr(default=False)  # only NovaCron's keys can say so
 
@@ -401,6 +401,8 @@ class RegionConfig(Section):
             yield from raised_by(check_region, "peers", peer)
             if peer == self.region:
                 yield ConfigError(f"peers.{peer}", address, "that is this region itself: remove it")
+            if self.link.plain and DIALS_IN in self.peer_addresses[peer]:
+                yield ConfigError(f"peers.{peer}", address, DIALS_IN_NEEDS_TLS)
         if self.is_linked and not (self.link.plain or self.link.tls.is_given):
             remedy = (
                 "links need TLS: set ca, cert and key (`dwcp certs init`, then `dwcp certs "

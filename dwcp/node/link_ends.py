@@ -83,7 +83,7 @@ class LinkEnds:
     """Listens for the peers' sessions, and dials theirs. It does not know what sessions carry.
 
     Data flows from the node that dials to the one that listens, so two regions have a session in
-    each direction.
+    each direction. A peer that dials in opens the connections of both, and nothing else differs.
 
     Args:
         node: What all modules share.
@@ -193,6 +193,8 @@ class LinkEnds:
             moves=node.rebalances,
             steer=steering.run,
             baseline=self.baselines.baseline,
+            callers=self.listener.callers,
+            adopt=self.listener.adopt,
         )
 
     def _forget_steering(self, sender: OutboundSettings) -> None:

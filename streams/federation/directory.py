@@ -35,6 +35,7 @@ class RegionEntry(BaseModel):
         erases: Always set, because 0.8.0 looks for it.
         level: The lowest release level of its nodes. A node of 0.8.0 drops it.
         has_keys: A client has ever stored a regional key without a lease. 0.8.0 does not say.
+        dialling_in: Those of `neighbours` that it never dials.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -53,6 +54,7 @@ class RegionEntry(BaseModel):
     erases: bool = False
     level: int = UNANNOUNCED_LEVEL
     has_keys: bool = False
+    dialling_in: tuple[str, ...] = ()
 
     @property
     def own_encrypted(self) -> tuple[str, ...]:

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from schemas.addresses import DIALS_IN
 from schemas.errors import ConfigError, InvalidChangeError
 from schemas.ids import check_region
 
@@ -27,7 +28,7 @@ class Peer:
     """Another region.
 
     Attributes:
-        addresses: Where its nodes listen for links, `host:port`.
+        addresses: Where its nodes listen for links, `host:port`; or only `DIALS_IN`.
         state: `linked`; `left`: there are no links with it, either way; `evicted`: for ever.
         is_tentative: It counts for nothing until it first answers.
     """
@@ -35,6 +36,11 @@ class Peer:
     addresses: tuple[str, ...] = ()
     state: str = LINKED
     is_tentative: bool = False
+
+    @property
+    def dials_in(self) -> bool:
+        """Whether it cannot be dialled, and opens all connections."""
+        return DIALS_IN in self.addresses
 
     def to_json(self) -> dict[str, Any]:
         """Return it as JSON values."""
@@ -71,6 +77,11 @@ class Peers:
     def linked(self) -> dict[str, Peer]:
         """Those that there are links with. No other may come in."""
         return {name: peer for name, peer in self.known.items() if peer.state == LINKED}
+
+    @property
+    def dialling_in(self) -> frozenset[str]:
+        """The linked ones that open all connections."""
+        return frozenset(name for name, peer in self.linked.items() if peer.dials_in)
 
     @property
     def left(self) -> frozenset[str]:
@@ -150,9 +161,10 @@ class Peers:
         if addresses == [] and (name in self.known or name in distant):
             return self.in_state(name, LINKED)
         if not addresses:
-            raise InvalidChangeError("addresses", addresses, "give a list of host:port")
+            remedy = f"give a list of host:port, or {DIALS_IN} if it cannot be dialled"
+            raise InvalidChangeError("addresses", addresses, remedy)
         try:
-            return Peer(tuple(dict.fromkeys(map(check_address, addresses))))
+            return Peer(check_peer_addresses(tuple(dict.fromkeys(addresses))))
         except ValueError as error:
             raise InvalidChangeError("addresses", addresses, str(error)) from error
 
@@ -180,6 +192,20 @@ class Peers:
             names = ", ".join(self.known) or "none"
             raise InvalidChangeError("region", name, f"no such peer; known: {names}")
         return found
+
+
+def check_peer_addresses(addresses: tuple[str, ...]) -> tuple[str, ...]:
+    """Return a peer's addresses if each is `host:port`, or the only one is `DIALS_IN`.
+
+    Raises:
+        ValueError: They are not; with the remedy.
+    """
+    if addresses == (DIALS_IN,):
+        return addresses
+    try:
+        return tuple(map(check_address, addresses))
+    except ValueError as error:
+        raise ValueError(f"{error}; or only {DIALS_IN}, if it cannot be dialled") from error
 
 
 def check_address(value: str) -> str:

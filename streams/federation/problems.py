@@ -6,6 +6,7 @@ Another region may have chosen a name, so a suggested command holds only one tha
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 
+from schemas.addresses import DIALS_IN
 from schemas.ids import is_region
 from streams.federation.directory import Directory
 from streams.federation.peers import Peers
@@ -39,6 +40,7 @@ def member_problems(
         once_admitted: Those that 0.8.0 let in, although they were no peers.
     """
     yield from _overrides(peers)
+    yield from _both_waiting(peers, directory)
     listed = {name for entry in directory.entries.values() for name in entry.neighbours}
     for region in sorted({*once_admitted, *refused, *relays} - peers.known.keys()):
         relay = relays.get(region, "")
@@ -52,6 +54,20 @@ def member_problems(
                 f"no region lists {region}; its changes still arrive through {relay}",
                 "add it to `peers` in the regions that it links with, or upgrade those; "
                 "`dwcp federation leave REGION` stops them here",
+            )
+
+
+def _both_waiting(peers: Peers, directory: Directory) -> Iterator[Problem]:
+    for region in sorted(peers.dialling_in & directory.entries.keys()):
+        if peers.region in directory.entries[region].dialling_in:
+            yield Problem(
+                "links",
+                ProblemKind.BOTH_WAIT,
+                Severity.DEGRADED,
+                f"{peers.region} and {region} have marked each other {DIALS_IN}, so both wait",
+                "in the one that can dial, give the other's address: `dwcp federation join REGION "
+                "HOST:PORT`. If neither can, `leave` each other, and let gossip connect them",
+                breaks=(link_with(region),),
             )
 
 
@@ -83,10 +99,10 @@ def _overrides(peers: Peers) -> Iterator[Problem]:
     for region, peer in peers.linked.items():
         configured = peers.configured.get(region)
         if configured and peer.addresses and set(peer.addresses) != set(configured):
+            way = "dials in" if peer.dials_in else f"is dialled at {', '.join(peer.addresses)}"
             yield _warning(
                 ProblemKind.ADDRESS_OVERRIDDEN,
-                f"{region} is dialled at {', '.join(peer.addresses)}, which a `join` stored, "
-                f"and not at the file's {', '.join(configured)}",
+                f"{region} {way}, which a `join` stored, but the file has {', '.join(configured)}",
                 "correct `peers`, or return to it with `dwcp federation join REGION --from-file`",
             )
 

@@ -14,6 +14,8 @@ module               holds
 `io.outbound`        the end of a session that dialled, and sends units
 `io.listener`        lets peers in
 `io.inbound`         the end of a session that receives units
+`io.callers`         gets connections from a peer that dials in
+`io.callbacks`       dials them, at that peer
 `io.tunnels`         conversations with any region, hop by hop; `tunnel` is their type
 `io.queries`         questions and replies over a session
 `io.region_queries`  the same through a tunnel

@@ -20,6 +20,7 @@ class Gap(enum.StrEnum):
 
     NO_SESSION = "no_session"  # with any node of the peer
     NODE_UNREACHED = "node_unreached"  # the peer names it, but no address leads to it
+    NODE_AWAITED = "node_awaited"  # the same, of a peer that dials in
     NODE_UNANNOUNCED = "node_unannounced"  # it has no link port, or its release is outdated
     NOT_OFFERED = "not_offered"  # the peer's nodes that have a session do not hold them
 
@@ -66,6 +67,8 @@ def unreached_out(
     sessions: Collection[Reached],
     nodes: Collection[NamedNode],
     errors: Mapping[str, str],
+    *,
+    dials_in: bool = False,
 ) -> Iterator[Unreached]:
     """Yield what we cannot send to a peer that named `nodes`; `errors` are by node id."""
     if not nodes or not sessions:
@@ -77,7 +80,8 @@ def unreached_out(
         partitions = tuple(sorted(missing & node.partitions))
         if node.node_id and node.node_id not in reached:
             error = errors.get(node.node_id, "")
-            yield Unreached(peer, Direction.OUT, partitions, Gap.NODE_UNREACHED, node.name, error)
+            gap = Gap.NODE_AWAITED if dials_in else Gap.NODE_UNREACHED
+            yield Unreached(peer, Direction.OUT, partitions, gap, node.name, error)
         elif partitions:
             gap = Gap.NOT_OFFERED if node.node_id else Gap.NODE_UNANNOUNCED
             yield Unreached(peer, Direction.OUT, partitions, gap, node.name)

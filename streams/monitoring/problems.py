@@ -66,6 +66,8 @@ class ProblemKind(StrEnum):
     """Warning: A region that is not in `peers` tries to link, or a neighbour forwards it."""
     REGION_CUT_OFF = auto()
     """A region has linked without being in `peers`, as 0.8.0 allowed, and is refused now."""
+    BOTH_WAIT = auto()
+    """Two regions have marked each other `dials-in`, so neither dials."""
     ADDRESS_OVERRIDDEN = auto()
     """Warning: A peer is dialled at the address that a `join` stored, and not at the file's."""
     CERTIFICATE_EXPIRED = auto()

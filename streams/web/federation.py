@@ -2,18 +2,22 @@
 
 from collections.abc import Collection
 from dataclasses import replace
-from typing import Any
+from typing import Any, NamedTuple
 
 import structlog
 from aiohttp import web
 
+from schemas.addresses import DIALS_IN_NEEDS_TLS
 from schemas.errors import InvalidChangeError
+from schemas.levels import DIALLING_IN
 from streams.federation.gaps import Gaps
+from streams.federation.io.levels import Levels
 from streams.federation.io.membership import Membership
 from streams.federation.io.senders import PeerSenders
 from streams.federation.peers import EVICTED, LEFT, Peer, Peers
 from streams.federation.standings import PRESENT
 from streams.state.gossip.exchange import Exchange
+from streams.state.gossip.peer_kafkas import PeerKafkas
 from streams.state.gossip.status import directory_json
 from streams.web.api import peers as api
 from streams.web.api.fields import Query
@@ -23,10 +27,39 @@ from streams.web.server.dispatcher import bind
 log = structlog.get_logger(__name__)
 
 
+class JoinChecks(NamedTuple):
+    """What decides whether a region may join, and what a `join` changes besides the peers.
+
+    Attributes:
+        can_link: Whether peers can reach this node.
+        is_encrypted: Whether its links have TLS.
+    """
+
+    levels: Levels
+    kafkas: PeerKafkas
+    can_link: bool
+    is_encrypted: bool
+
+    async def prepare(self, name: str, stored: Peer) -> None:
+        """Make ready for a region that joins.
+
+        Raises:
+            InvalidChangeError: This node's links cannot serve it.
+            UpgradeAwaitedError: A node of our region would not understand that it dials in.
+        """
+        if not self.can_link:
+            remedy = "this region has no link port: set link.listen and link.tls, and restart"
+            raise InvalidChangeError("region", name, remedy)
+        if stored.dials_in:
+            if not self.is_encrypted:
+                raise InvalidChangeError("addresses", [*stored.addresses], DIALS_IN_NEEDS_TLS)
+            await self.levels.require(DIALLING_IN)
+
+
 def add_routes(
-    app: web.Application, senders: PeerSenders, exchange: Exchange, *, can_link: bool
+    app: web.Application, senders: PeerSenders, exchange: Exchange, checks: JoinChecks
 ) -> None:
-    """Add the routes; `can_link` says whether peers can reach this node."""
+    """Add the routes."""
     region, membership = exchange.region, exchange.membership
     peers = senders.peers
 
@@ -44,9 +77,9 @@ def add_routes(
 
     async def join(call: Call[Query, api.JoinRequest]) -> object:
         name, peer = call.body.region, _joined(call.body, membership)
-        if not can_link:
-            remedy = "this region has no link port: set link.listen and link.tls, and restart"
-            raise InvalidChangeError("region", name, remedy)
+        await checks.prepare(name, peer)
+        if peer.dials_in and call.body.addresses:
+            await checks.kafkas.forget_dialled(name)
         return await change(name, peer)
 
     async def leave(call: Call[Query, api.NamedRegion]) -> object:

@@ -10,6 +10,7 @@ import yaml
 from dwcp.config.region import parse_config
 from tests.harness.chart import REGION_VALUES, config_secret, helm, render
 from tests.harness.repository import ROOT
+from tests.harness.simulated.nodes.world import merged
 
 FILE = "clusters = A, B\r\nA->B.topics = {{ x }}\\.é.*\nA.ssl.key.password = hunter2\n"
 MIRROR = {"mirrorMaker": {"file": FILE, "target": "B"}, "config": {"web": {"plain": True}}}
@@ -95,6 +96,17 @@ def test_the_example_has_one_link_address_for_all_pods():
 
     assert link_services() == {"dr-link", "dr-link-0", "dr-link-1"}
     assert link_services(podServices=False) == {"dr-link"}
+
+
+def test_an_edge_exposes_no_link_port(tmp_path):
+    values = merged(REGION_VALUES, yaml.safe_load((ROOT / "deploy/helm/edge.yaml").read_text()))
+    manifests = render(values)
+    (container,) = pod_of(manifests)["spec"]["containers"]
+    config = parse_config(started_config(values, tmp_path))
+
+    assert {name for kind, name in manifests if kind == "Service"} == {"dr", "dr-nodes"}
+    assert [port["name"] for port in container["ports"]] == ["http"]
+    assert (config.link.listen, config.link.tls.is_given) == ("127.0.0.1:7400", True)
 
 
 @pytest.mark.parametrize(("address", "host"), [("10.1.2.3", "10.1.2.3"), ("fd00::3", "[fd00::3]")])

@@ -4,11 +4,8 @@ import asyncio
 
 import pytest
 
-from connectors.log import TopicSpec
-from connectors.memory import MemoryCluster
-from connectors.timing import wall_ms
 from dwcp.node.first_link import ANSWER_S, FirstLink
-from tests.harness.simulated.nodes.kafka import Kafka
+from tests.harness.simulated.nodes.kafka import empty_kafka
 from tests.harness.simulated.nodes.world import LEAN, Region, Timers, World
 from tests.harness.waiting import pause_s
 from tests.harness.web_node import ON
@@ -21,13 +18,6 @@ REDIALS_S = 12
 def new_world(names=("east", "west"), **options):
     settings = LEAN | {"state": {"partition_count": 2}}
     return World(names, settings=settings, rare=Timers.BESIDE_STATE, **options)
-
-
-def empty_kafka():
-    kafka = Kafka(MemoryCluster(wall_ms))
-    for name in ("x", "y", "z"):  # in memory, a topic's id is its rank
-        kafka.cluster.create(TopicSpec(name, 1))
-    return kafka
 
 
 async def move_to_empty_kafka(region):

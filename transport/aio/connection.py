@@ -79,15 +79,20 @@ async def ask(wire: Wire, attach: bytes, timeout_s: float) -> Frame:
         LinkError: None came.
         ProtocolError: It is no frame.
     """
-    decoder = FrameDecoder()
     wire.write(attach)
+    return await read_frame(wire, timeout_s, "no answer to ATTACH")
+
+
+async def read_frame(wire: Wire, timeout_s: float, if_late: str) -> Frame:
+    """Return the next frame, after which the peer waits for us. Raises as `ask` does."""
+    decoder = FrameDecoder()
     try:
         async with asyncio.timeout(timeout_s):
             while True:
                 if frames := decoder.feed(await wire.read()):
                     return frames[0]
     except TimeoutError as error:
-        raise LinkClosedError("no answer to ATTACH") from error
+        raise LinkClosedError(if_late) from error
 
 
 async def _connect(host: str, port: int) -> socket.socket:

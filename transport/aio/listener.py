@@ -10,11 +10,12 @@ import logging
 import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final, Generic, TypeVar
 
 import structlog
 
-from schemas.access_errors import OtherUserError
+from schemas.access_errors import OtherUserError, TlsError
 from schemas.addresses import is_loopback, split_address
 from schemas.errors import (
     CrowdedOutError,
@@ -34,6 +35,7 @@ log = structlog.get_logger(__name__)
 CONNECTIONS_MAX: Final = 256
 HALF_OPEN_MAX: Final = 64
 QUIET_S: Final = 1.0  # one line in the log for each reason
+TLS_FAILURE_KEPT_S: Final = 30.0  # a refused node that still runs dials again every 5 s
 
 G = TypeVar("G")
 
@@ -65,6 +67,7 @@ class Listener(Generic[G]):
         self._is_on_loopback = False
         self.refused: Counter[str] = Counter()
         self._quiet_until_s: dict[str, float] = {}
+        self._tls_failure, self._tls_failure_until_s = "", 0.0
         self._half_open: AcceptQueue[Wire] = AcceptQueue(HALF_OPEN_MAX)
         self._open: dict[asyncio.Task[None], Wire] = {}
         self._listening = Listening(self._admit, self._not_accepted)
@@ -78,6 +81,17 @@ class Listener(Generic[G]):
     def open_count(self) -> int:
         """How many connections there are, half-open ones included."""
         return len(self._open)
+
+    def tls_failure(self) -> str:
+        """Describe the last handshake that TLS has refused lately; empty if there was none."""
+        is_recent = asyncio.get_running_loop().time() < self._tls_failure_until_s
+        return self._tls_failure if is_recent else ""
+
+    def adopt(self, wire: Wire, greeting: G) -> None:
+        """Serve a connection that we have dialled, as if it had come in and greeted us so."""
+        region = wire.peer.region if wire.peer else ""
+        if self._has_room(wire, region):
+            self._run(wire, region, partial(self._serve, wire, greeting))
 
     async def start(self, address: str) -> None:
         """Listen on `host:port`; `OSError` when that is not possible."""
@@ -98,13 +112,22 @@ class Listener(Generic[G]):
 
     def _admit(self, connection: socket.socket, host: str) -> None:
         wire = Wire(connection)
-        if len(self._open) - len(self._half_open) >= CONNECTIONS_MAX:
-            self.refuse("TooManyConnections", f"{CONNECTIONS_MAX} are open", host)
-            wire.close()
+        if not self._has_room(wire, host):
             return
         text = f"{HALF_OPEN_MAX} other connections were also in their handshake"
         self._half_open.add(wire, host, lambda: wire.close(CrowdedOutError(text)))
-        task = asyncio.ensure_future(self._receive(wire, host, connection))
+        self._run(wire, host, partial(self._let_in, wire, connection))
+
+    def _has_room(self, wire: Wire, host: str) -> bool:
+        """Close a connection that is one too many."""
+        if len(self._open) - len(self._half_open) < CONNECTIONS_MAX:
+            return True
+        self.refuse("TooManyConnections", f"{CONNECTIONS_MAX} are open", host)
+        wire.close()
+        return False
+
+    def _run(self, wire: Wire, host: str, serve: Callable[[], Awaitable[None]]) -> None:
+        task = asyncio.ensure_future(self._receive(wire, host, serve))
         self._open[task] = wire
         task.add_done_callback(self._forget)
 
@@ -113,17 +136,24 @@ class Listener(Generic[G]):
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("connection.failed", exc_info=error)  # a bug of ours
 
-    async def _receive(self, wire: Wire, host: str, connection: socket.socket) -> None:
+    async def _let_in(self, wire: Wire, connection: socket.socket) -> None:
+        greeting = await self._greeting(wire)
+        self._require_own_user(connection)
+        await self._serve(wire, greeting)
+
+    async def _receive(self, wire: Wire, host: str, serve: Callable[[], Awaitable[None]]) -> None:
         try:
-            greeting = await self._greeting(wire)
-            self._require_own_user(connection)
-            await self._serve(wire, greeting)
+            await serve()
         except LinkClosedError as error:
             # A balancer's health check connects and hangs up, every few seconds.
             if wire not in self._half_open:
                 self._say(error.reason, logging.WARNING, peer=host, error=str(error))
         except UnknownSessionError as error:  # how peers learn which addresses lead to one node
             self.refuse(error.reason, str(error), host, level=logging.INFO)
+        except TlsError as error:
+            self.refuse(error.reason, str(error), host)
+            self._tls_failure = f"{error.reason} from {host}: {error}"
+            self._tls_failure_until_s = asyncio.get_running_loop().time() + TLS_FAILURE_KEPT_S
         except DwcpError as error:
             self.refuse(error.reason, str(error), host)
         finally:

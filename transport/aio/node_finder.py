@@ -8,7 +8,7 @@ prefers the least busy node would otherwise choose the same one for ever.
 import asyncio
 import time
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, Protocol
 
 from schemas.errors import DwcpError, OtherNodeError
 from transport.aio.connection import ask, dial, first_contact
@@ -33,17 +33,37 @@ class _Search:
     error: DwcpError | None = None
 
 
+class PeerAddress(Protocol):
+    """One address of a peer, shared by all who connect to it. Its methods raise `DwcpError`.
+
+    Attributes:
+        is_balanced: Whether it has led to more than one node.
+    """
+
+    address: str
+    is_balanced: bool
+
+    async def dial(self) -> Wire:
+        """Return a connection to whichever node answers."""
+        ...
+
+    async def connect_any(self) -> tuple[Wire, str]:
+        """As `dial`, and return that node's id too."""
+        ...
+
+    async def connect(self, node_id: str) -> Wire:
+        """Return a connection to one node, ready for HELLO or ATTACH."""
+        ...
+
+
 class NodeFinder:
-    """One address of a peer, shared by all who dial it.
+    """The `PeerAddress` of an address that we dial.
 
     Args:
         address: Where to dial.
         region: Whose certificate has to be there.
         tls: How to encrypt; None: plain.
         timeout_s: For connecting, and again for the answer.
-
-    Attributes:
-        is_balanced: Whether it has led to more than one node.
     """
 
     def __init__(self, address: str, region: str, tls: LinkTls | None, timeout_s: float) -> None:
@@ -58,13 +78,17 @@ class NodeFinder:
         self._answer_count = 0
         self._miss_count = 0
 
+    async def dial(self) -> Wire:
+        """See `PeerAddress`."""
+        return await dial(self.address, self._timeout_s, self._tls, self._region)
+
     async def connect_any(self) -> tuple[Wire, str]:
         """Return a connection and its node's id. An outdated node has none, and hangs up.
 
         Raises:
             DwcpError: No node of the region answers.
         """
-        wire = await dial(self.address, self._timeout_s, self._tls, self._region)
+        wire = await self.dial()
         try:
             with first_contact(self.address):
                 answer = await ask(wire, which_node(), self._timeout_s)

@@ -10,7 +10,7 @@ import structlog
 
 from schemas.errors import LinkClosedError, LinkError, OtherNodeError, PeerRefusedError
 from transport.aio.connection import ask, dial
-from transport.aio.node_finder import FULL_SEARCH_EVERY_S, NodeFinder
+from transport.aio.node_finder import FULL_SEARCH_EVERY_S, PeerAddress
 from transport.aio.options import SocketOptions, expected_control
 from transport.aio.sending import SendStream, SendStreams
 from transport.aio.tls import LinkTls
@@ -53,7 +53,7 @@ class Target:
     region: str
     tls: LinkTls | None
     attach: Callable[[int], bytes]
-    finder: Callable[[str], NodeFinder]
+    finder: Callable[[str], PeerAddress]
 
 
 class StreamPool:

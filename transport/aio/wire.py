@@ -192,6 +192,12 @@ class Wire:
         self._error = LinkClosedError("the connection was handed over")
         return self._socket
 
+    def hand_over(self) -> "Wire":
+        """Return the connection for another owner, so that closing this one does not end it."""
+        wire = Wire(self.detach())
+        wire.peer = self.peer
+        return wire
+
     def _checked(self, data: bytes) -> bytes:
         if not data:
             raise LinkClosedError("the peer closed the connection")

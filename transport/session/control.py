@@ -11,7 +11,7 @@ from schemas.errors import (
     PeerSilentError,
     UnexpectedMessageError,
 )
-from schemas.levels import LOWEST_LEVEL
+from schemas.levels import DIALLING_IN, LOWEST_LEVEL
 from schemas.registry import Record, decode_bare, encode_bare
 from transport.amst.traffic import Traffic
 from transport.compact import CompactFrames, fits_compact
@@ -85,6 +85,7 @@ class ControlConnection:
         self.identity = identity
         self.settings = settings
         self.is_established = False
+        self._is_encrypted = is_encrypted
         self.level = LOWEST_LEVEL
         self.capabilities: frozenset[str] = frozenset()
         self.peer_kafka_id = ""
@@ -107,6 +108,11 @@ class ControlConnection:
     def keeps_cache(self) -> bool:
         """Tell whether both ends can go on with the `keyed` cache of an earlier session."""
         return KEYED_DELTAS in self.capabilities
+
+    @property
+    def allows_calls(self) -> bool:
+        """Tell whether the receiver may ask the sender to dial. Only a certificate proves who."""
+        return self.is_established and self._is_encrypted and self.level >= DIALLING_IN.level
 
     def control_to_send(self) -> bytes:
         """Hand over what the control connection has to send, once."""

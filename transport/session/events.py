@@ -122,6 +122,26 @@ class NodesNamed:
 
 
 @dataclass(frozen=True, slots=True)
+class TakesCalls:
+    """The sender has accepted us, and dials when we ask it to."""
+
+    node_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class Called:
+    """The receiver cannot dial us, and asks for one connection."""
+
+
+@dataclass(frozen=True, slots=True)
+class WelcomeRefused:
+    """The sender has read our WELCOME, and does not want us."""
+
+    code: str
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
 class Acked:
     """The peer's Kafka holds everything below these cursors."""
 
@@ -206,6 +226,9 @@ Event = (
     HelloReceived
     | Established
     | NodesNamed
+    | TakesCalls
+    | Called
+    | WelcomeRefused
     | Acked
     | Rewound
     | HeartbeatDue

@@ -15,6 +15,7 @@ UNKNOWN_SESSION: Final = "unknown_session"
 PROTOCOL: Final = "protocol"  # refusal of a peer with which we share no version
 OUTDATED: Final = "outdated"  # refusal of a peer that is below the lowest level
 UNLISTED: Final = "region_unlisted"  # refusal of a region that is no peer
+CALLBACK_STREAM: Final = (1 << 31) - 2  # the number in an ATTACH that answers a CALL
 # HELLO cannot get a field, because it is read before the level is known.
 _KAFKA_ID: Final = "kafka-id="
 _KAFKA_ID_CHARS_MAX: Final = 64

@@ -35,13 +35,17 @@ from transport.session.events import (
     HelloReceived,
     Identity,
     LinkSettings,
+    TakesCalls,
     Unit,
     Urgent,
+    WelcomeRefused,
 )
 from transport.session.handshake import broken_rule, read_kafka_id, with_kafka_id
 from transport.session.nodes import NODES_MAX, NamedNode, node_records
 
 CREDIT_ROUND_TRIPS: Final = 4  # until an ACK, with queues, loss and the append
+_CODE_CHARS_MAX: Final = 64
+_TEXT_CHARS_MAX: Final = 1_000
 PROMPT_REPORT_BYTES: Final = 16_384  # a report in a TLS record of its own adds 0.2 % to these
 
 
@@ -143,6 +147,11 @@ class InboundSession(ControlConnection):
         if nodes != self._named:
             self._named = nodes
             self._send(FrameType.NODES, {"nodes": node_records(nodes[:NODES_MAX])})
+
+    def ask_to_dial(self) -> None:
+        """Ask the peer for one more connection, once it has said `TakesCalls`."""
+        assert self.allows_calls, "the peer takes no calls"
+        self._queue_message(Frame(FrameType.CALL, b""))
 
     def end_flow(self) -> None:
         """Free what the state flow remembers, but for `use_cache`; nothing is decoded after."""
@@ -294,6 +303,12 @@ class InboundSession(ControlConnection):
     def _step(self, frame: Frame, now_ns: int, wall_ms: int) -> Event:
         if frame.type is FrameType.UNIT and self.is_established:
             return Urgent(frame.header(), frame.payload)
+        if frame.type is FrameType.NODE and self.allows_calls:
+            return TakesCalls(self._read(frame)["node_id"][:_CODE_CHARS_MAX])
+        if frame.type is FrameType.REFUSAL and self.allows_calls:
+            record = self._read(frame)
+            code, text = record["code"], record["text"]
+            return WelcomeRefused(code[:_CODE_CHARS_MAX], text[:_TEXT_CHARS_MAX])
         return self._common(frame, now_ns, wall_ms)
 
 

@@ -24,6 +24,7 @@ from transport.messages import (
 from transport.session.control import ControlConnection
 from transport.session.events import (
     Acked,
+    Called,
     Established,
     Event,
     Identity,
@@ -123,6 +124,17 @@ class OutboundSession(ControlConnection):
         record = {"session_token": self.token, "stream": stream}
         return encode_frame(message_frame(FrameType.ATTACH, record))
 
+    def offer_calls(self) -> None:
+        """Say which node this is, so that a peer which cannot dial it may send CALL."""
+        if self.allows_calls and self.identity.node_id:
+            ours = self.identity
+            self._send(FrameType.NODE, {"region": ours.region, "node_id": ours.node_id})
+
+    def refuse_welcome(self, error: PeerRefusedError) -> None:
+        """Say why we do not want the peer. One that cannot dial us has no other way to learn it."""
+        if self.allows_calls:
+            self._send(FrameType.REFUSAL, {"code": error.reason_code, "text": error.text})
+
     def hurry_reports(self) -> None:
         """Ask the peer to let no report wait any more: the session is about to end."""
         if self.is_established:
@@ -210,6 +222,11 @@ class OutboundSession(ControlConnection):
         if frame.type in _STATELESS and self.is_established:
             return _read_stateless(frame.type, self._read(frame))
         return self._common(frame, now_ns, wall_ms)
+
+    def _common(self, frame: Frame, now_ns: int, wall_ms: int) -> Event:
+        if frame.type is FrameType.CALL and self.allows_calls and not frame.payload:
+            return Called()
+        return super()._common(frame, now_ns, wall_ms)
 
     def _on_welcome(self, record: Record) -> Established:
         if record["region"] != self.target_region:

@@ -32,7 +32,7 @@ envFrom: []
 
 link:
   # An existing Secret with tls.crt, tls.key, and ca.pem or cert-manager's ca.crt.
-  # With it, the chart makes the Services below, on port 7400.
+  # With it, the chart makes the Services below, on port 7400. ../edge.yaml makes none.
   secret: ""
   # One for all pods. Other regions list its address under `peers`, however many pods there are.
   regionService: false

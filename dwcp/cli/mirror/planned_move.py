@@ -12,6 +12,7 @@ import click
 from rich.progress import Progress
 
 from dwcp.cli.client import access_options, named_url, region_url, region_url_option
+from dwcp.cli.far_region import explains_far_region
 from dwcp.cli.mirror.assurances import ask_stopped, stopped_option
 from dwcp.cli.mirror.cutover_report import (
     outcome,
@@ -141,6 +142,7 @@ command to continue."""
 @click.option("--source-url", help="A node of the source region. Default: as for --url.")
 @access_options
 @json_option
+@explains_far_region
 def cutover(**options: Any) -> None:
     """Move the --same-name mirror of TOPIC into service, with its groups and ACLs.
 

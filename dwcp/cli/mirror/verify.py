@@ -11,6 +11,7 @@ import click
 from rich.progress import track
 
 from dwcp.cli.client import access_options, named_url, region_url, region_url_option
+from dwcp.cli.far_region import explains_far_region
 from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
 from dwcp.client.http import NodeAccess, get_json
 from schemas.errors import ConfigError, NodeError
@@ -60,6 +61,7 @@ compare."""
 @click.option("--source-url", help="A node of the source region. Default: ask over the link.")
 @access_options
 @json_option
+@explains_far_region
 def verify(topic: str, source: str, target: str, access: NodeAccess, **options: Any) -> None:
     """Compare TOPIC with its mirror topic by record count and checksum, range by range.
 

@@ -4,6 +4,7 @@ from collections.abc import Collection, Container, Iterable, Iterator, Mapping, 
 from types import MappingProxyType
 from typing import Final
 
+from schemas.addresses import DIALS_IN
 from streams.links.status import ReceiverStatus, SenderStatus
 from streams.monitoring.problems import (
     OWN_KAFKA,
@@ -52,8 +53,7 @@ def link_problems(
         kind = ProblemKind.LINK_REFUSED if status.state == "refused" else ProblemKind.LINK_DOWN
         breaks = (link_with(peer),) if peer in callers else (link_with(peer), state_of(peer))
         cause = f"{peer}: {status.error or status.state}"
-        remedy = _JOIN_THERE if status.state == "refused" and status.refusal == UNLISTED else ""
-        yield Problem("links", kind, severity, cause, remedy, breaks=breaks)
+        yield Problem("links", kind, severity, cause, _remedy(status), breaks=breaks)
     for route in routes:
         if route.reason is None:
             continue
@@ -68,6 +68,18 @@ def link_problems(
         if link.rewinds > REFUSED_SHARE * max(link.units, 100):
             cause = f"{link.peer} could not decode {link.rewinds:,} of {link.units:,} units"
             yield Problem("encoding", ProblemKind.UNITS_REFUSED, Severity.DEGRADED, cause)
+
+
+def _remedy(status: SenderStatus | ReceiverStatus) -> str:
+    """Return what to do about a link that is not up; empty for the usual remedy."""
+    if status.state == "refused":
+        return _JOIN_THERE if status.refusal == UNLISTED else ""
+    if isinstance(status, SenderStatus) and status.address == DIALS_IN:
+        return (
+            f"see `dwcp status` in {status.peer}. Its `peers` must have this region's address: if "
+            f"it has {DIALS_IN} too, both wait for each other"
+        )
+    return ""
 
 
 def _no_route(

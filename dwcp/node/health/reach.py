@@ -54,8 +54,10 @@ def _explain(gap: Unreached) -> tuple[str, str]:
         remedy = f"see `dwcp status` in {peer}, whose nodes must all reach this one"
         return f"no link from {peer}{which}", remedy
     cause = f"no link to {peer}{which}"
-    if gap.gap is Gap.NODE_UNREACHED:
+    if gap.gap in (Gap.NODE_UNREACHED, Gap.NODE_AWAITED):
         cause += f": its node {gap.node} is not reached ({gap.error or 'no answer yet'})"
+        if gap.gap is Gap.NODE_AWAITED:
+            return cause, f"see `dwcp status` in {peer}, whose nodes must all reach this one"
         return cause, "open its link port, put it behind the listed balancer, or list it in `peers`"
     if gap.gap is Gap.NODE_UNANNOUNCED:
         cause += f": {gap.node or 'their node'} announces no address"

@@ -96,7 +96,7 @@ class LinksModule(Module):
             self._end_inbound,
         )
         self._remote = RemoteState(exchange, exchange.verifier)
-        kafkas = PeerKafkas(exchange, node.settings)
+        self._kafkas = kafkas = PeerKafkas(exchange, node.settings)
         channels = link_channels(exchange, kafkas, mover, mirror)
         self.ends = ends = LinkEnds(node, plan, channels, self._own_nodes, self._on_peers)
         self.senders = ends.senders
@@ -231,7 +231,10 @@ class LinksModule(Module):
         sync = EntitySync(view, node.log, exchange.digests, node.peers, self._remote, status)
         compare = partial(compare_all, exchange.verifier, self._remote)
         add_region_routes(web, view, server.forwarder, sync, compare, status)
-        federation.add_routes(web, self.senders, exchange, can_link=node.config.is_linked)
+        checks = federation.JoinChecks(
+            node.levels, self._kafkas, node.config.is_linked, is_encrypted=self.ends.tls is not None
+        )
+        federation.add_routes(web, self.senders, exchange, checks)
 
     def _declare_merge_rules(self, assignment: Assignment) -> None:
         """Say what a sibling of 0.8.0 says, or each would write the region's entry without end."""

@@ -301,6 +301,7 @@ class Membership:
         return RegionEntry.model_validate(
             {
                 "neighbours": sorted(peers.linked.keys() - self.uncounted),
+                "dialling_in": sorted(peers.dialling_in - self.uncounted),
                 "left": sorted((peers.left & peers.members) - self.uncounted),
                 "evicted": sorted(peers.evicted),
                 "is_replicated": self.is_replicated,

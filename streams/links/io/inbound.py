@@ -21,6 +21,7 @@ from schemas.errors import (
 from schemas.registry import Record
 from schemas.safe_text import safe_text
 from streams.links.channel import Channel, Channels
+from streams.links.io.callers import REFUSED_HERE, Callers, CallingNode
 from streams.links.io.inbound_settings import InboundSettings
 from streams.links.reach import Reached
 from streams.links.status import ReceiverStatus
@@ -40,9 +41,18 @@ from transport.session.events import (
     HeartbeatReceived,
     HelloReceived,
     PeerLeft,
+    TakesCalls,
     Urgent,
+    WelcomeRefused,
 )
-from transport.session.handshake import OUTDATED, PROTOCOL, UNLISTED, Greeting, attached
+from transport.session.handshake import (
+    CALLBACK_STREAM,
+    OUTDATED,
+    PROTOCOL,
+    UNLISTED,
+    Greeting,
+    attached,
+)
 from transport.session.inbound import InboundSession, flow_limits
 
 log = structlog.get_logger(__name__)
@@ -55,6 +65,8 @@ T = TypeVar("T")
 
 class OpenLinks(Protocol):
     """The sessions that are open; the listener of links lets them in."""
+
+    callers: Callers
 
     async def open(self, taking: "InboundLink") -> None:
         """Let a session in; older ones in its way end first."""
@@ -95,6 +107,7 @@ class InboundLink:
             wire.peer,
         )
         self.session.use_held(incoming.find)
+        self._caller = CallingNode(self.session, self.flush)
         self.ended = asyncio.Event()
         self.peer = self.peer_node = ""
         self.partitions: frozenset[int] = frozenset()
@@ -143,6 +156,7 @@ class InboundLink:
         finally:
             self.status.state = "down"
             self._listener.forget(self)
+            self._listener.callers.remove(self._caller)
             self._channels.close()
             self.session.end_flow()
             self.ended.set()
@@ -159,9 +173,16 @@ class InboundLink:
         except PeerRefusedError as error:
             if error.reason_code in (PROTOCOL, OUTDATED, UNLISTED):
                 self._listener.note_refusal(self, error)
+            self._note_refusal(REFUSED_HERE, f"this region refuses its sessions: {error}")
             raise
         finally:
             flush_control(self.session, self._control)  # the refusal, if it is one
+
+    def _note_refusal(self, code: str, text: str) -> None:
+        """Only a certificate may put a cause into the status of a peer."""
+        certified = self._control.peer
+        if certified is not None and self.session.identity.admits(certified.region):
+            self._listener.callers.note_refusal(certified.region, code, text)
 
     async def _serve(self) -> None:
         work = (self._pump(), self._ending.wait(), *map(self._run_channel, self._channels))
@@ -194,6 +215,8 @@ class InboundLink:
         await wire.drain()
         if greeting.stream == PROBE_STREAM:
             await answer_probe(wire)
+        elif greeting.stream == CALLBACK_STREAM:
+            await self._caller.take(wire)
         else:
             self._streams.add(greeting.stream, wire.detach())
 
@@ -278,6 +301,10 @@ class InboundLink:
                 raise LinkClosedError(f"the peer closed the session: {text}")
             case Urgent(header=header, payload=payload):
                 self._streams.land(header, payload)
+            case TakesCalls(node_id=node_id):
+                self._listener.callers.note_node_id(self._caller, node_id)
+            case WelcomeRefused(code=code, text=text):
+                self._note_refusal(code, text)
         self._channels.on_event(event)
 
     async def _welcome(self, hello: HelloReceived) -> None:
@@ -303,5 +330,6 @@ class InboundLink:
             log.warning("link.config_differs", peer=self.peer)
         self.reached = Reached(self.partitions, has_state=bool(hello.log_id))
         self.session.welcome(cursors)
+        self._listener.callers.add(self._caller)
         self.session.name_nodes(self._incoming.nodes())
         flush_control(self.session, self._control)

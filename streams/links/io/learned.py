@@ -7,6 +7,7 @@ and then the other listed addresses.
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
+from schemas.addresses import DIALS_IN
 from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
 from streams.links.reach import Unreached, unreached_out
 
@@ -66,7 +67,8 @@ class LearnedSenders:
         }
         for node_id in [node_id for node_id, due_s in self._due_s.items() if due_s <= now_s]:
             del self._due_s[node_id]
-            self.senders[node_id] = self._make(nodes[node_id].address)
+            address = DIALS_IN if links.dials_in else nodes[node_id].address
+            self.senders[node_id] = self._make(address)
             status = self.senders[node_id].status
             status.is_learned, status.node_id, status.node = True, node_id, nodes[node_id].name
 
@@ -77,4 +79,5 @@ class LearnedSenders:
         senders = (*listed, *self.senders.values())
         errors = {sender.status.node_id: sender.status.error for sender in senders}
         sessions = [session.reached for session in self._links.sessions]
-        return unreached_out(peer, held, sessions, self._links.nodes, errors)
+        nodes, dials_in = self._links.nodes, self._links.dials_in
+        return unreached_out(peer, held, sessions, nodes, errors, dials_in=dials_in)

@@ -18,6 +18,7 @@ from schemas.errors import (
     TooManyConnectionsError,
     UnknownSessionError,
 )
+from streams.links.io.callers import REFUSAL_KEPT_S, Callers
 from streams.links.io.inbound import InboundLink
 from streams.links.io.inbound_settings import InboundSettings
 from streams.links.reach import Unreached, unreached_in
@@ -27,7 +28,7 @@ from transport.aio.accept_queue import AcceptQueue
 from transport.aio.listener import Listener
 from transport.aio.wire import Wire
 from transport.frame import FrameType
-from transport.session.handshake import Greeting, this_node, unknown_session
+from transport.session.handshake import Greeting, this_node, unknown_session, which_node
 
 # Fewer than the listener lets in: whoever has a session may add data streams to it.
 SESSIONS_MAX: Final = 192
@@ -35,7 +36,6 @@ DATA_STREAMS_MAX: Final = 1_024  # one thread each; a session's first is never r
 # Connections that asked which node this is, and are held open while a peer looks for another.
 UNDECIDED_MAX: Final = 128
 UNDECIDED_S: Final = 20.0
-REFUSAL_KEPT_S: Final = 30.0  # a refused node that still runs dials again every 5 s
 
 
 class LinkListener:
@@ -45,6 +45,7 @@ class LinkListener:
         status: By origin region and node.
         refused: Connections turned away since the start, by reason.
         strangers: The regions that keep calling, although they are no peers.
+        callers: The nodes that we can ask to dial us.
     """
 
     def __init__(self, incoming: InboundSettings) -> None:
@@ -60,10 +61,19 @@ class LinkListener:
             _greet, self._serve, incoming.tls, incoming.settings.silence_ms / 1_000
         )
         self.refused = self._listener.refused
+        self.callers = Callers(
+            is_encrypted=incoming.tls is not None, tls_failure=self._listener.tls_failure
+        )
 
     async def start(self, address: str) -> None:
         """Listen on `host:port`; `OSError` when that is not possible."""
         await self._listener.start(address)
+
+    def adopt(self, wire: Wire) -> None:
+        """Serve a connection that we have dialled for a peer, as if it had asked who we are."""
+        greeting = Greeting()
+        greeting.feed(which_node())
+        self._listener.adopt(wire, greeting)
 
     def end_all(self, text: str) -> None:
         """End all sessions and say why; the peers dial again at once."""

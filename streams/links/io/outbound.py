@@ -10,10 +10,11 @@ import structlog
 from schemas.errors import LinkClosedError, LinkError, PeerRefusedError, PeerSilentError
 from schemas.registry import Record
 from streams.links.channel import Channels
+from streams.links.io.callbacks import Callbacks
 from streams.links.io.outbound_settings import OutboundSettings
 from streams.links.io.watch import LinkWatch
 from streams.links.reach import Reached
-from transport.aio.connection import dial, first_contact, flush_control, pump_control
+from transport.aio.connection import first_contact, flush_control, pump_control
 from transport.aio.cpu_watch import CpuWatch
 from transport.aio.sending import SendStream, SendStreams
 from transport.aio.stream_pool import StreamPool, Target
@@ -35,6 +36,7 @@ from transport.session.control import (
     STATE_FLOW,
 )
 from transport.session.events import (
+    Called,
     Established,
     Event,
     HeartbeatDue,
@@ -96,6 +98,7 @@ class OutboundLink:
         )
         target = Target(outgoing.status.peer, outgoing.tls, self.session.attach, outgoing.finder)
         self.keeper = StreamPool(self._streams, target, outgoing.streams, outgoing.status.address)
+        self._callbacks = Callbacks(self.keeper, self.peer, outgoing.adopt)
         self._streams.on_doubt = self._on_doubt
         self._watch = LinkWatch(self.session, self.keeper)
         self._opened_before = outgoing.links.opened_count
@@ -143,6 +146,7 @@ class OutboundLink:
                 if not await self._open(tasks):
                     return
                 helpers = [tasks.create_task(self.keeper.run())]
+                helpers.append(tasks.create_task(self._callbacks.run()))
                 if outgoing.steer is not None:
                     helpers.append(tasks.create_task(outgoing.steer(self)))
                 helpers += [tasks.create_task(channel.run()) for channel in self._channels]
@@ -197,9 +201,8 @@ class OutboundLink:
     async def _open(self, tasks: asyncio.TaskGroup) -> bool:
         """Open the session; not when another one was opened meanwhile, perhaps with this node."""
         outgoing, status = self._outgoing, self.status
-        timeout_s = outgoing.streams.connect_ms / 1_000
         if self._control is None:
-            self._control = await dial(status.address, timeout_s, outgoing.tls, status.peer)
+            self._control = await outgoing.finder(status.address).dial()
         async with outgoing.links.opening:
             if self._may_be_second():
                 self._control.close()  # without the HELLO that waits: it would end the other one
@@ -214,7 +217,8 @@ class OutboundLink:
         with first_contact(self.status.address, lambda: session.is_established):
             try:
                 await pump_control(session, wire, session.receive_control, self._handle)
-            except PeerRefusedError:
+            except PeerRefusedError as error:
+                session.refuse_welcome(error)
                 self.status.was_welcomed = bool(self.peer_node)
                 raise
 
@@ -237,6 +241,8 @@ class OutboundLink:
             case NodesNamed(nodes=nodes) if not self._is_stopping:
                 self.nodes = nodes
                 self._outgoing.links.gather_nodes()
+            case Called():
+                self._callbacks.note_call()
             case HeartbeatDue():
                 digest = self._channels.digest()
                 wall_ms, now_ns = time.time_ns() // 1_000_000, time.monotonic_ns()
@@ -273,6 +279,7 @@ class OutboundLink:
         self._channels.extend(make(self) for make in self._outgoing.channels)
         for channel in self._channels:
             await channel.admit(event.log_id)
+        self.session.offer_calls()
         status.state, status.error, status.node = "up", "", event.node
         status.is_encrypted = self._control.is_encrypted
         if not status.control.least_rtt_ms and (reading := self._control.tcp_info()):

@@ -5,16 +5,19 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+from schemas.addresses import DIALS_IN
 from streams.links.addresses import own_addresses
 from streams.links.channel import OutboundFactory
+from streams.links.io.callers import CallerFinder, Callers
 from streams.links.reach import Reached
 from streams.links.shaping import Shape
 from streams.links.status import SenderStatus
 from streams.ownership.io.rebalance_signal import RebalanceSignal
-from transport.aio.node_finder import NodeFinder
+from transport.aio.node_finder import NodeFinder, PeerAddress
 from transport.aio.shared_pacer import SharedPacer
 from transport.aio.stream_pool import StreamPool, StreamSettings
 from transport.aio.tls import LinkTls
+from transport.aio.wire import Wire
 from transport.session.events import Identity, LinkSettings
 from transport.session.nodes import NODES_MAX, NamedNode
 
@@ -81,8 +84,13 @@ class PeerLinks:
         self.sessions: list[LinkSession] = []
         self.listed: tuple[str, ...] = ()
         self.nodes: tuple[NamedNode, ...] = ()
-        self.finders: dict[str, NodeFinder] = {}
+        self.finders: dict[str, PeerAddress] = {}
         self.on_change: Callable[[], None] = lambda: None
+
+    @property
+    def dials_in(self) -> bool:
+        """Whether the peer opens all connections. Then no address that it names is dialled."""
+        return DIALS_IN in self.listed
 
     @property
     def balanced(self) -> list[str]:
@@ -96,6 +104,8 @@ class PeerLinks:
 
     def addresses_of(self, node_id: str) -> list[str]:
         """Return where a named node may be, the most likely first."""
+        if self.dials_in:
+            return [DIALS_IN]
         own = (
             address
             for node in self.nodes
@@ -180,6 +190,8 @@ class OutboundSettings:
         moves: Moves of our partitions: each ends the session, the next one names what we hold.
         steer: Run beside every session, to steer its data streams.
         baseline: What the peer holds by name, to begin a flow with.
+        callers: Give us the connections to a peer that dials in.
+        adopt: Serves a connection that we have dialled because the peer cannot dial us.
     """
 
     identity: Callable[[], Identity]
@@ -192,8 +204,16 @@ class OutboundSettings:
     moves: RebalanceSignal = field(default_factory=RebalanceSignal)
     steer: Callable[[LinkSession], Coroutine[Any, Any, None]] | None = None
     baseline: Callable[["OutboundSettings"], bytes] = lambda _: b""
+    callers: Callers | None = None
+    adopt: Callable[[Wire], None] = Wire.close
 
-    def finder(self, address: str) -> NodeFinder:
+    def finder(self, address: str) -> PeerAddress:
         """Return what finds the peer's nodes at an address, for all of its senders."""
-        finder = NodeFinder(address, self.status.peer, self.tls, self.streams.connect_ms / 1_000)
+        peer, timeout_s = self.status.peer, self.streams.connect_ms / 1_000
+        finder: PeerAddress
+        if address == DIALS_IN:
+            assert self.callers is not None, "only a listener has callers"
+            finder = CallerFinder(self.callers, peer, timeout_s)
+        else:
+            finder = NodeFinder(address, peer, self.tls, timeout_s)
         return self.links.finders.setdefault(address, finder)

@@ -7,6 +7,8 @@ A region's Kafka is known by the topic id of its `dwcp.state`. The evidence, str
 3. The id that last answered at the peer's listed addresses. It is stored, so that it also holds
    while we start, while the peer is down, and at nodes without partitions.
 
+A peer that dials in has no address to vouch for it. There, an operator does: a `join` forgets 3.
+
 A caller about which nothing is known is admitted, until another Kafka answers at those addresses.
 All of it is checked before a session replaces another, or any of its messages is read.
 """
@@ -17,6 +19,7 @@ from functools import partial
 from typing import Final, Generic, TypeVar
 
 from connectors.retries import Retries
+from schemas.addresses import DIALS_IN
 from schemas.errors import PeerRefusedError
 from streams.links.channel import Channel, InboundPort, OutboundPort
 from streams.settings_keys import SettingPrefix
@@ -75,6 +78,11 @@ class PeerKafkas:
             if kafka_id and self._listed_ids.get(port.peer) != kafka_id:
                 await self._view.save({PREFIX + port.peer: kafka_id})
 
+    async def forget_dialled(self, region: str) -> None:
+        """Forget which Kafka last answered for a region; raises LogError."""
+        if region in self._listed_ids:
+            await self._view.delete([PREFIX + region])
+
     def was_dialled(self, region: str) -> bool:
         """Tell whether a region has ever answered at an address that we had for it."""
         return region in self._listed_ids
@@ -94,17 +102,18 @@ class PeerKafkas:
 
     def _check_listed(self, port: _Port) -> None:
         peer, region = port.peer, self._exchange.region
-        known_id = self._known_id(peer)
-        if peer in self._exchange.membership.peers.linked and known_id not in (
-            "",
-            port.session.peer_kafka_id,
-        ):
-            raise PeerRefusedError(
-                "region_log",
-                f"node {port.peer_node} uses another Kafka than the {peer!r} that {region!r} last "
-                "reached at its address. If the node runs with a copy of that region's file, stop "
-                f"it. If {peer} was rebuilt, make its address in `peers` reachable from {region}",
-            )
+        listed = self._exchange.membership.peers.linked.get(peer)
+        if listed is None or self._known_id(peer) in ("", port.session.peer_kafka_id):
+            return
+        remedy = f"make its address in `peers` reachable from {region}"
+        if listed.dials_in:
+            remedy = f"run `dwcp federation join {peer} {DIALS_IN}` in {region}"
+        raise PeerRefusedError(
+            "region_log",
+            f"node {port.peer_node} uses another Kafka than the {peer!r} that {region!r} last "
+            "reached at its address. If the node runs with a copy of that region's file, stop "
+            f"it. If {peer} was rebuilt, {remedy}",
+        )
 
     def _known_id(self, peer: str) -> str:
         return self._listed_ids.get(peer) or self._offsets_id(peer)

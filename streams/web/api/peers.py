@@ -118,7 +118,8 @@ JOIN: Final = Operation(
     "/federation/join",
     "Link this region with another one",
     description="Addresses are stored, and override `peers`. An empty list keeps those that were "
-    "stored, unless `from_file` is true.",
+    "stored, unless `from_file` is true. The one address `dials-in` marks a region that cannot be "
+    "dialled, and opens all connections.",
     body=JoinRequest,
     example={"region": "sa-east", "addresses": ["link.sa-east.example:7400"]},
     answers={200: Answer(PeerChanged)},

@@ -2,10 +2,11 @@
 
     python -m tests.soak.fuzz.frames [--count 10000000] [--seed N] [--json]
 
-Four readers take turns, as with TLS and without: a data stream (decoder, reassembler and unit
-headers), an inbound and an outbound session, and the first frame of a connection. Frames are full
-or compact, and most have a right header check, so that they get behind it. Allowed are our own
-protocol errors; each ends what was fed, as it would end a connection, and a fresh one goes on.
+Five readers take turns, as with TLS and without: a data stream (decoder, reassembler and unit
+headers), an inbound and an outbound session, the first frame of a connection, and the NODE on one
+that answers a CALL. Frames are full or compact, and most have a right header check, so that they
+get behind it. Allowed are our own protocol errors; each ends what was fed, as it would end a
+connection, and a fresh one goes on.
 Another exception, a frame that takes longer than a second, or buffers beyond their limits end the
 run with exit code 1.
 """
@@ -40,14 +41,16 @@ from transport.frame import (
     PAYLOAD_BYTES_MAX,
     UNIT_FRAME_BYTES_MAX,
     Frame,
+    FrameDecoder,
     FrameType,
     Header,
     encode_frame,
     encode_header,
 )
 from transport.hde.unit import read_unit_header
+from transport.messages import message_frame
 from transport.session.differences import Differences
-from transport.session.handshake import Greeting
+from transport.session.handshake import CALLBACK_STREAM, Greeting, read_node_id
 from transport.varint import write_varint
 
 FLOW: Final = 1
@@ -78,7 +81,7 @@ class Maker:
         out, into = established()
         out.send_heartbeat(None, 0, 0)
         into.send_heartbeat(None, 0, 0)
-        self._said = [outbound().control_to_send(), out.attach(3)]
+        self._said = [outbound().control_to_send(), out.attach(3), out.attach(CALLBACK_STREAM)]
         self._heartbeats = [*frames(out.control_to_send()), *frames(into.control_to_send())]
         self._said += map(encode_frame, self._heartbeats)
         self.begin(is_encrypted=False)
@@ -88,6 +91,8 @@ class Maker:
         kind = self._dice.random()
         if kind < 0.6:
             data = self._unit() if self._has_units else self._message()
+        elif kind < 0.7 and not self._has_units:
+            data = self._about_calls()
         elif kind < 0.8:
             data = self._dice.choice(self._said)
         elif kind < 0.9:
@@ -126,6 +131,21 @@ class Maker:
                 dice.choice((frame.type, frame.type, FrameType.ACK)), payload, 0, 0, flags
             )
         return self._encoded(frame)
+
+    def _about_calls(self) -> bytes:
+        """CALL, or a sender's NODE or REFUSAL; now and then with another payload."""
+        dice = self._dice
+        text = dice.choice(("", "ams", "region_log", "\x1b[2J", "é" * 2_000))
+        frame = dice.choice(
+            (
+                Frame(FrameType.CALL, b""),
+                message_frame(FrameType.NODE, {"region": "ams", "node_id": text}),
+                message_frame(FrameType.REFUSAL, {"code": text, "text": text}),
+            )
+        )
+        if dice.random() < 0.2:
+            frame = frame._replace(payload=dice.choice((self._payload(), frame.payload[:-1])))
+        return self._encoded(self._differences.shorten(frame))
 
     def _encoded(self, frame: Frame) -> bytes:
         if frame.flags & FLAG_LAST and self._dice.random() < 0.5:
@@ -221,6 +241,17 @@ def first_frame(**_: bool) -> Feed:
     return feed
 
 
+def callback(**_: bool) -> Feed:
+    """Return what reads the frame that follows ATTACHED, where a peer has dialled for us."""
+    decoder = FrameDecoder()
+
+    def feed(data: bytes) -> None:
+        for frame in decoder.feed(data):
+            read_node_id(frame, "ams")
+
+    return feed
+
+
 def run(seed: int, count: int, report: FuzzReport) -> None:
     """Feed frames to readers that are made anew whenever they refuse."""
     dice = Random(seed)
@@ -230,12 +261,14 @@ def run(seed: int, count: int, report: FuzzReport) -> None:
         inbound_session,
         outbound_session,
         first_frame,
+        callback,
     ]
     end = report.frames + count
     while report.frames < end and not report.wrong:
         reader, is_encrypted = dice.choice(readers), dice.random() < 0.5
         feed = reader(is_encrypted=is_encrypted)
-        has_units = reader not in (inbound_session, outbound_session) or dice.random() < 0.3
+        has_messages = reader in (inbound_session, outbound_session, callback)
+        has_units = not has_messages or dice.random() < 0.3
         maker.begin(is_encrypted=is_encrypted, has_units=has_units)
         for _ in range(min(ROUND, end - report.frames)):
             report.frames += 1

@@ -81,7 +81,7 @@ spec:
           {{- end }}
           ports:
             - {name: http, containerPort: {{ include "dwcp.webPort" . }}}
-            {{- if .Values.link.secret }}
+            {{- if and .Values.link.secret (not (hasPrefix "127." (include "dwcp.linkListen" .))) }}
             - {name: link, containerPort: {{ include "dwcp.linkListen" . | splitList ":" | last }}}
             {{- end }}
           startupProbe: {tcpSocket: {port: http}, periodSeconds: 5, failureThreshold: 120}

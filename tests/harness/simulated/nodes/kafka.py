@@ -17,9 +17,10 @@ from connectors.cluster_identity import ClusterIdentity, ClusterTraits
 from connectors.kafka.admin.reassignment import ReplicaLayout
 from connectors.kafka.errors import leader_error
 from connectors.kafka.log import APPEND_TIMEOUT_S, REQUEST_TIMEOUT_MS
-from connectors.log import ReadStatus
-from connectors.memory import MemoryWriter
+from connectors.log import ReadStatus, TopicSpec
+from connectors.memory import MemoryCluster, MemoryWriter
 from connectors.memory.reader import MemoryBatchReader, MemoryOffsetWatch
+from connectors.timing import wall_ms
 from schemas.errors import LogError, LogUnavailableError, OutcomeUnknownError
 from tests.harness.oracles.service_log import require
 from tests.harness.simulated.broker import FakeBroker
@@ -332,3 +333,10 @@ def _refused():
 
 async def _nothing(*_):
     pass
+
+
+def empty_kafka():
+    kafka = Kafka(MemoryCluster(wall_ms))
+    for name in ("x", "y", "z"):  # in memory, a topic's id is its rank
+        kafka.cluster.create(TopicSpec(name, 1))
+    return kafka
