@@ -13,7 +13,10 @@ import (
 	"time"
 )
 
-const keyTimeout = 6 * time.Second // a node looks for a leader for 5 s
+const (
+	keyTimeout   = 6 * time.Second // a node looks for a leader for 5 s
+	maxKeyWrites = 90              // at once, in a key-space
+)
 
 // Keys are a region's linearizable keys and locks. Keep one for all goroutines: it holds the
 // sessions under which a retried write is applied once.
@@ -21,6 +24,7 @@ type Keys struct {
 	client Client
 	mutex  sync.Mutex
 	idle   map[string][]*session // by key-space
+	turns  sync.Map              // by key-space, a channel with an element for each running write
 
 	isReadRefused atomic.Bool // nodes count refusals, so a message is not worth a second one
 }
@@ -125,9 +129,29 @@ func milliseconds(ttl time.Duration) int64 {
 }
 
 func (k *Keys) write(ctx context.Context, key string, command object) (KeyValue, error) {
+	endTurn, err := k.takeTurn(ctx, key)
+	if err != nil {
+		return KeyValue{}, err
+	}
+	defer endTurn()
 	return k.inSession(ctx, key, command, func() (KeyValue, error) {
 		return k.send(ctx, key, keyRequest(key, command, keyTimeout))
 	})
+}
+
+// takeTurn queues without a session: a crowd's own would cost a write each, and evict others'.
+func (k *Keys) takeTurn(ctx context.Context, key string) (endTurn func(), err error) {
+	space, _, _ := strings.Cut(key, "/")
+	stored, _ := k.turns.LoadOrStore(space, make(chan struct{}, maxKeyWrites))
+	turns := stored.(chan struct{})
+	ctx, cancel := context.WithTimeout(ctx, max(k.client.RetryFor, defaultRetry))
+	defer cancel()
+	select {
+	case turns <- struct{}{}:
+		return func() { <-turns }, nil
+	case <-ctx.Done():
+		return nil, fmt.Errorf("dwcp: %.200q was not sent, behind earlier writes of its key-space: %w", key, ctx.Err())
+	}
 }
 
 // inSession adds a session to a command, and calls send; once more if that session has expired.

@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -260,4 +261,39 @@ func TestFollowResumesAndStartsOverWhenItMust(t *testing.T) {
 	for i, from := range []string{"start", "a", "a", "b", "start", "c"} {
 		equal(t, requests()[i], "/watch?from="+from+"&prefix=&type=vm [] ")
 	}
+}
+
+func TestACrowdOfWritesSharesFewSessions(t *testing.T) {
+	var sessions atomic.Int64
+	answer := make(chan struct{})
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasPrefix(r.URL.Path, "/sessions/") {
+			fmt.Fprintf(w, `{"session": %d}`, sessions.Add(1))
+		} else if r.URL.Path != "/ready" {
+			<-answer
+			io.WriteString(w, `{"value": 1}`)
+		}
+	}))
+	t.Cleanup(node.Close)
+	keys := NewKeys(&Client{URL: node.URL})
+	var crowd sync.WaitGroup
+	for range 3 * maxKeyWrites {
+		crowd.Add(1)
+		go func() {
+			defer crowd.Done()
+			must(keys.Add(t.Context(), "jobs/n", 1))
+		}()
+	}
+	for sessions.Load() < maxKeyWrites {
+		time.Sleep(time.Millisecond)
+	}
+	impatient, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	_, err := keys.Add(impatient, "jobs/n", 1)
+	close(answer)
+	crowd.Wait()
+
+	equal(t, sessions.Load(), maxKeyWrites)
+	equal(t, errors.Is(err, context.DeadlineExceeded), true)
+	equal(t, errors.Is(err, ErrOutcomeUnknown), false)
 }
