@@ -98,6 +98,7 @@ def as_batch(producer: str, change: StateChange) -> bytes:
 
 def rejection(producer: str, change: StateChange, index: int, error: EventError) -> Rejected:
     """Return what goes to the dead letters for one change of a record."""
+    error.release_frames()  # also if the change is rerouted, and gets no letter
     if producer == "json" and str(error).endswith(NEEDS_RULES_2):
         return Rejected(-1, error)  # the letter that releases wrote, so a replay adds no second
     return Rejected(index, error, None if "steps" in change else as_batch(producer, change))
