@@ -22,7 +22,7 @@ from streams.state.queries.filters import Filter
 from streams.topics import MERGED
 from tests.harness.memory_region import cancel
 from tests.harness.simulated.merged import PARTITIONS, new_region
-from tests.harness.simulated.merged_watch import lines_from, watches_of
+from tests.harness.simulated.merged_watch import changes, lines_from, until_caught_up, watches_of
 from tests.harness.simulated.topology import simulated
 from tests.harness.waiting import pause_s
 
@@ -294,6 +294,18 @@ async def test_an_unreadable_record_ends_only_the_watches_of_its_prefix(monkeypa
 
     assert all(host.task.exception() for host in fleet.hosts)
     assert bystander.table == fleet.vms
+
+
+@simulated
+async def test_an_indented_document_reaches_a_watch_in_one_line(monkeypatch):
+    fleet = await Fleet(monkeypatch).start()
+    document = {"name": "Zürich\n", "bytes": 2**70}
+    text = json.dumps(document, indent=2, ensure_ascii=False).replace("\n", "\r\n")
+    fields = {"entity_id": "job-1", "entity_type": 'a "job"', "version": 7, "document": text}
+    fleet.append(merged_record("job-1", encode_value(fields), 7))
+
+    async with contextlib.aclosing(lines_from(fleet.watches, "start", Filter("job-"))) as lines:
+        assert changes(await until_caught_up(lines)) == [("job-1", 7, document)]
 
 
 @pytest.mark.parametrize("turns", [3, 6])

@@ -71,7 +71,10 @@ class Table:
             event = replace(self.entities[event.entity], absence=event.absence)
         if event.document is None:
             return self.entities.pop(event.entity, None) is not None and self.is_caught_up
-        self.entities[event.entity] = replace(event, position="")
+        # Without its position. `replace` would take as long as parsing the line.
+        self.entities[event.entity] = Entity(
+            event.entity, event.document, event.type, version=event.version, absence=event.absence
+        )
         return self.is_caught_up
 
 

@@ -34,6 +34,11 @@ def lacks_names(text: str, names: Collection[str]) -> bool:
     return all(f'"{name}"' not in text for name in names)
 
 
+def in_one_line(text: str) -> str:
+    """Return JSON text without its line breaks: a row may be indented."""
+    return text.replace("\n", " ").replace("\r", " ")
+
+
 def compact_text(value: Any) -> str:
     """Write a JSON value."""
     try:

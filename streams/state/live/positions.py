@@ -119,10 +119,13 @@ def _packed_head(numbers: tuple[int, ...]) -> bytes:
 
 @lru_cache(maxsize=1)  # the watches that get one record share it
 def _packed_cursors(cursors: tuple[Cursor, ...]) -> bytes:
-    numbers: list[int] = []
-    for offset, epoch in cursors:
-        numbers += offset, 0 if epoch is None else epoch + 1
-    return _packed(numbers)
+    return b"".join(map(_packed_cursor, cursors))
+
+
+@lru_cache(maxsize=1_024)  # a record moves only one of them
+def _packed_cursor(cursor: Cursor) -> bytes:
+    offset, epoch = cursor
+    return _packed((offset, 0 if epoch is None else epoch + 1))
 
 
 def _packed(numbers: Iterable[int]) -> bytes:

@@ -5,8 +5,10 @@ import json
 from collections.abc import Iterator
 from typing import Any, Final
 
+from connectors.ciphertext.jwe import START
 from connectors.json_lines import PROGRESS_S, WRITE_BYTES, in_chunks
 from schemas.errors import DwcpError
+from streams.state.crdt.documents import in_one_line
 from streams.state.live.positions import Position
 from streams.state.queries.client_table import ClientTable
 from streams.state.queries.filters import Filter
@@ -135,8 +137,10 @@ class TopicWatch:
 
 def document_head(change: EntityChange, version: int) -> bytes:
     """Return the line of an entity that matches, up to its position."""
-    line = {"entity": change.entity_id, "type": change.entity_type, "document": change.document}
-    return _head(line | {"version": version})
+    text = change.text
+    document = _to_json(change.document) if text is None or START in text else in_one_line(text)
+    name, kind = _to_json(change.entity_id), _to_json(change.entity_type)
+    return f'{{"entity":{name},"type":{kind},"document":{document},"version":{version}'.encode()
 
 
 def removal_head(change: EntityChange, version: int) -> bytes:

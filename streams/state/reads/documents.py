@@ -10,7 +10,7 @@ from schemas.lifetimes import TTL, split_lifetime
 from schemas.patching import plain_value
 from schemas.stamp_counts import count_of
 from streams.state.admin.backup import typed_fields
-from streams.state.crdt.documents import compact_text
+from streams.state.crdt.documents import compact_text, in_one_line
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import CausalField
 from streams.state.crdt.partition import PartitionState
@@ -49,7 +49,7 @@ def _as_stored(text: str | None, view: StateView) -> str | None:
     """Return a document in one line, with all its digits; None if it has to be decrypted."""
     if text is None or (view.opened and START in text):
         return None
-    return text.replace("\n", " ").replace("\r", " ")  # a row may be indented
+    return in_one_line(text)
 
 
 def _document_json(entity: Entity, view: StateView) -> str:
