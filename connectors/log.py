@@ -73,11 +73,6 @@ def plain_headers(headers: Iterable[tuple[str, bytes | None]] | None) -> Headers
     return tuple([(name, value or b"") for name, value in headers]) if headers else ()
 
 
-def record_sizes(records: Iterable[NewRecord | LogRecord]) -> list[int]:
-    """Return each record's `size_bytes`, in half the time."""
-    return [_size_bytes(record.key, record.value, record.headers) for record in records]
-
-
 def _size_bytes(key: bytes | None, value: bytes | None, headers: Headers) -> int:
     size = len(key or b"") + len(value or b"")
     for name, content in headers:
@@ -217,11 +212,6 @@ class Append(NamedTuple):
     batches: Sequence[bytes] = ()
     topic_id: str = ""
     is_transactional: bool = True
-
-    @property
-    def size_bytes(self) -> int:
-        """Size without Kafka's framing."""
-        return sum(map(len, self.batches)) + sum(record_sizes(self.records))
 
 
 class Written(NamedTuple):

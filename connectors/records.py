@@ -1,16 +1,26 @@
 """What a log's `tail` yields: ranges in groups of a bounded size, and records up to an end."""
 
 from bisect import bisect_right
-from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
+from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing
 from itertools import accumulate
 from typing import Final
 
-from connectors.log import Log, LogRecord, RecordRange, record_sizes
+from connectors.log import Append, Log, LogRecord, NewRecord, RecordRange
 
 # Of one portion, which is handled without a turn of the event loop.
 PORTION_RECORDS: Final = 256
 PORTION_BYTES: Final = 256 << 10
+
+
+def record_sizes(records: Sequence[NewRecord | LogRecord]) -> list[int]:
+    """Return each record's `size_bytes`."""
+    return [record.size_bytes for record in records]
+
+
+def appended_bytes(appends: Iterable[Append]) -> int:
+    """Return the size of some appends without Kafka's framing."""
+    return sum(sum(map(len, part.batches)) + sum(record_sizes(part.records)) for part in appends)
 
 
 async def records_until(
@@ -43,7 +53,7 @@ async def batches_until(
 
 def in_portions(records: list[LogRecord]) -> Iterator[list[LogRecord]]:
     """Divide records into portions, by their average size."""
-    size_bytes = 1 + sum([len(record.value or b"") for record in records])
+    size_bytes = 1 + sum(record_sizes(records))
     step = max(1, min(PORTION_RECORDS, len(records) * PORTION_BYTES // size_bytes))
     return (records[at : at + step] for at in range(0, len(records), step))
 

@@ -36,6 +36,7 @@ import structlog
 
 from connectors.errors import NotSharedError, TransactionAbortedError
 from connectors.log import Append, AtomicWriter, Log, SharedWriter, TopicPartition
+from connectors.records import appended_bytes
 from connectors.retries import Retries
 from connectors.transactional_ids import id_beside
 from schemas.errors import DwcpError, LogError, LogUnavailableError
@@ -167,7 +168,7 @@ class SharedTransactions:
     ) -> SharedWriter | None:
         if self._pending_count <= 1 or self._fencing.locked():
             return None
-        is_small = sum(append.size_bytes for append in appends) <= SHARED_BYTES_MAX
+        is_small = appended_bytes(appends) <= SHARED_BYTES_MAX
         if not is_small or not all(owner.can_share(*append[:2]) for append in appends):
             return None
         if self._writer is None:

@@ -21,6 +21,7 @@ import functools
 import io
 import json
 import re
+from collections.abc import Callable
 from importlib import resources
 from pathlib import Path
 from typing import Any, Final
@@ -122,6 +123,12 @@ def written() -> dict[bytes, tuple[str, Any, Any]]:
     return known
 
 
+@functools.cache
+def change_headers() -> frozenset[bytes]:
+    """Return the header of each version of `StateChange` and `StateBatch`."""
+    return frozenset(header for header, (name, *_) in written().items() if name in _READ_AS_WRITTEN)
+
+
 @functools.lru_cache(maxsize=1_024)
 def wire_schema(name: str, capabilities: frozenset[str]) -> Any:
     """Return the schema of a message in a session with these capabilities."""
@@ -157,6 +164,13 @@ def encode_event(name: str, record: Record) -> bytes:
     """Encode an event with its single-object header."""
     header, parsed = _version_for(name, record)
     return _encode(parsed, header, record)
+
+
+@functools.cache
+def event_encoder(name: str) -> Callable[[Record], bytes]:
+    """Return a quicker `encode_event`, for an event that only its current schema writes."""
+    layout, header = _layout(schema(name)), event_header(name)
+    return lambda record: kernel.write(layout, header, record) or encode_event(name, record)
 
 
 def decode_event(data: bytes) -> tuple[str, Record]:

@@ -19,7 +19,7 @@ def changes_of(value: bytes | None, region: str) -> tuple[str, Iterable[StateCha
         raise WrongEventTypeError(
             "a Kafka tombstone in the state topic: delete with a StateChange, operation delete"
         )
-    if value.lstrip().startswith(b"{"):
+    if value.lstrip()[:1] == b"{":  # every record passes here, and `startswith` is slower
         return "json", [read_written(value, region)]
     name, record = decode_event(value)
     if name == "StateBatch":

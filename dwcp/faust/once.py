@@ -23,6 +23,7 @@ from connectors.kafka.consumer.progress import Progress
 from connectors.kafka.faust_transport import client_settings
 from connectors.kafka.offset_writer import Derived, OffsetWriter
 from connectors.log import Append
+from connectors.records import appended_bytes
 from dwcp.faust.models import Change, Unread, record_value
 from schemas.errors import ConfigError, DwcpError
 
@@ -149,7 +150,7 @@ class OnceAgent:
                 event_count += 1
                 if derived is not None:
                     batch.append(derived)
-                    size_bytes += sum(append.size_bytes for append in derived.appends)
+                    size_bytes += appended_bytes(derived.appends)
             owned = {} if self._app.should_stop else self._app.consumer.open_partitions
             async with asyncio.TaskGroup() as tasks:
                 self._writes = [

@@ -8,7 +8,7 @@ the same records have the same entities, and no change is lost, because of these
 2. Each origin's records are appended and applied in order, without holes. Otherwise the version
    vector covers a record that was never applied. `ReplicaAppender.append`, `next_step`
 3. A record below the version vector, or below that of its bucket, changes nothing. Otherwise a
-   replay or a second route increments a counter twice. `PartitionState.apply`
+   replay or a second route increments a counter twice. `PartitionState.apply_some`
 4. A link acknowledges only what is in `dwcp.replica.state`, and resumes from what is there.
    Otherwise a crash of the receiver loses records. `ReplicaWriter`, `ReplicaAppender.cursor`
 5. A record of an unknown schema pauses its topic. Otherwise an older node skips what a newer one

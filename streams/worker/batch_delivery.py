@@ -45,7 +45,7 @@ class Delivery(NamedTuple):
         fetched = self.fetched
         try:
             for ranges in opened([fetched]):
-                yield from in_portions([record for part in ranges for record in part.records])
+                yield from in_portions([*chain.from_iterable(part.records for part in ranges)])
         except CorruptBatchError:  # the replay finds the batch again, and reports it
             yield [LogRecord(fetched.to_offset - 1, 0, b"", b"", UNREADABLE)]
         if fetched.error is not None:

@@ -183,13 +183,13 @@ async def test_all_partitions_together_replay_one_portion_in_a_turn(monkeypatch,
     region = await MemoryRegion("ams", new_cluster(4)).restart()
     for name in map("vm-{}".format, range(16 * PORTION_RECORDS)):
         region.cluster.append(STATE, partition_of(name, 4), NewRecord(None, event(put(name))))
-    applied, apply = [], runs.RunApplier._note_applied
+    applied, apply = [], runs.RunApplier._advance
 
-    def note_applied(self, topic, origin, records):
+    def advance(self, topic, records):
         applied.extend(records)
-        apply(self, topic, origin, records)
+        apply(self, topic, records)
 
-    monkeypatch.setattr(runs.RunApplier, "_note_applied", note_applied)
+    monkeypatch.setattr(runs.RunApplier, "_advance", advance)
     monkeypatch.setattr(time_slices, "time", SimpleNamespace(monotonic=lambda: len(applied)))
     if is_recovery:
         region.replace_node()

@@ -37,6 +37,7 @@ from connectors.log import (
     Written,
     claim_record,
 )
+from connectors.records import appended_bytes
 from connectors.retries import Retries
 from connectors.stalls import PROGRESS, stall_timeout
 from connectors.throughput import RecentRate, Throughput
@@ -366,7 +367,7 @@ class KafkaWriter:
         parts = [await self._part(append) for append in appends]
         self._check_open()
         done: asyncio.Future[list[list[int]]] = asyncio.get_running_loop().create_future()
-        size_bytes = sum(append.size_bytes for append in appends)
+        size_bytes = appended_bytes(appends)
         self._waiting.append(QueuedWrite(owners, parts, size_bytes, done))
         if self._committing is None:
             self._committing = asyncio.ensure_future(self._commit_all())

@@ -1,6 +1,7 @@
 """What goes into a partition's machine, and what comes out. Pure."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from schemas import state_records
@@ -15,6 +16,8 @@ from streams.state.crdt.superseded import SupersededChange
 
 Tracker = Callable[[Entity, StateChange, Version, int], int | None]
 """Applies a change under some merge rules as `Entity.apply` does, and keeps track of it."""
+Entry = tuple[int, int, bytes | None, int | None]
+"""A record's offset, append time, value and `copy`, as in `Position`. Plain tuples are quicker."""
 
 
 class Position(NamedTuple):
@@ -60,11 +63,12 @@ class Rejected(NamedTuple):
     event: bytes | None = None
 
 
-class Outcome(NamedTuple):
-    """What one record did.
+@dataclass(slots=True)
+class Outcome:
+    """What some records did. Only the last of them has `rejected`, `wanted` or `superseded` parts.
 
     Attributes:
-        is_duplicate: The record was known; nothing happened.
+        is_duplicate: The records were known; nothing happened.
         stamps: Hybrid timestamp of every change that was handled, also of hidden ones. For a
             late one, that of its record.
         touched: Entities whose fields changed, in order, maybe more than once.
@@ -74,11 +78,20 @@ class Outcome(NamedTuple):
     """
 
     is_duplicate: bool
-    stamps: list[int]
-    touched: list[Entity]
-    rejected: list[Rejected]
-    wanted: list[Record]
-    superseded: Sequence[SupersededChange] = ()
+    stamps: list[int] = field(default_factory=list)
+    touched: list[Entity] = field(default_factory=list)
+    rejected: list[Rejected] = field(default_factory=list)
+    wanted: list[Record] = field(default_factory=list)
+    superseded: list[SupersededChange] = field(default_factory=list)
+    record_count: int = 1
+
+    def reject(
+        self, producer: str, change: StateChange, index: int, stamp: int, error: EventError
+    ) -> None:
+        """Note a change that could not be handled."""
+        self.rejected.append(rejection(producer, change, index, error))
+        if isinstance(error, UnknownBaseError):
+            self.wanted.append(wanted(change, error, stamp))
 
 
 def changes_of(value: bytes | None, region: str) -> tuple[str, Iterable[StateChange]]:

@@ -6,6 +6,7 @@ advances the vector like any other, and comes back as `Rejected`, for the dead l
 """
 
 import math
+from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import filterfalse
@@ -41,17 +42,17 @@ from streams.state.crdt.field_types import shared
 from streams.state.crdt.fields import LIFETIME
 from streams.state.crdt.locations import pack_location
 from streams.state.crdt.outcomes import (
+    Entry,
     Outcome,
     Position,
     Rejected,
     Tracker,
     changes_of,
-    rejection,
-    wanted,
 )
-from streams.state.crdt.superseded import SupersededChange, superseded
+from streams.state.crdt.superseded import superseded
 
 BUCKET_COUNT: Final = 64
+_new_tuple: Final = tuple.__new__  # in half the time of a named tuple's own constructor
 
 
 class Reviewer(Protocol):
@@ -71,6 +72,9 @@ class Reviewer(Protocol):
 
 class Amended(Protocol):
     """Knows the amendments that are decided, but not applied yet: `rules.overlay`."""
+
+    origins: Collection[str]
+    """The regions that have some. It is usually empty, and quicker to ask than for an entity."""
 
     def __contains__(self, entity_id: object) -> bool:
         """Tell whether an entity may have some."""
@@ -152,69 +156,92 @@ class PartitionState:
             UnknownSchemaError: A newer node wrote it: nothing has changed, and nothing may be
                 applied behind it.
         """
-        origin, offset = position[:2]
-        is_duplicate = offset < self.vector.get(origin, 0)
-        outcome = tuple.__new__(Outcome, (is_duplicate, [], [], [], [], ()))
-        if is_duplicate:
-            return outcome
-        try:
-            producer, changes = changes_of(event, origin)
-        except EventError as error:
-            if isinstance(error, UnknownSchemaError) and (origin, offset) not in self.skipped:
-                raise
-            self._advance(position)
-            outcome.rejected.append(Rejected(-1, error))
-            return outcome
-        self._advance(position)
-        if event == SWITCH:
-            self.note_switches({origin: offset})
-        losers = self._apply_changes(producer, changes, position, reviewer, outcome)
-        return outcome if losers is None else outcome._replace(superseded=losers)
+        origin, offset, time_ms, copy = position
+        return self.apply_some(origin, [(offset, time_ms, event, copy)], reviewer)
+
+    def apply_some(
+        self,
+        origin: str,
+        entries: Sequence[Entry],
+        reviewer: Reviewer | None = None,
+        is_late: Callable[[], bool] = lambda: False,
+    ) -> Outcome:
+        """Apply the first of some records of one log, and as many more as it can; see `apply`.
+
+        Their offsets ascend. It ends after the duplicates, after a record that has rejected or
+        superseded changes, before a record of an unknown schema, and when it `is_late`.
+        """
+        if duplicate_count := bisect_left(entries, (self.vector.get(origin, 0),)):
+            return Outcome(is_duplicate=True, record_count=duplicate_count)
+        origin, outcome = shared(origin), Outcome(is_duplicate=False, record_count=0)
+        for entry in entries:
+            offset, time_ms, event, _ = entry
+            try:
+                decoded = changes_of(event, origin)
+            except EventError as error:
+                if isinstance(error, UnknownSchemaError) and (origin, offset) not in self.skipped:
+                    if outcome.record_count:
+                        break
+                    raise
+                outcome.rejected.append(Rejected(-1, error))
+                decoded = "", ()
+            self.vector[origin] = offset + 1
+            self.heard_ms[origin] = time_ms
+            if event == SWITCH:
+                self.note_switches({origin: offset})
+            self._apply_changes(origin, entry, decoded, reviewer, outcome)
+            outcome.record_count += 1
+            if outcome.rejected or outcome.superseded or is_late():
+                break
+        return outcome
 
     def _apply_changes(
         self,
-        producer: str,
-        changes: Iterable[StateChange],
-        position: Position,
+        origin: str,
+        entry: Entry,
+        decoded: tuple[str, Iterable[StateChange]],
         reviewer: Reviewer | None,
         outcome: Outcome,
-    ) -> list[SupersededChange] | None:
-        """Fill the outcome's lists, and return the superseded changes, which are rare."""
-        losers: list[SupersededChange] | None = None
-        origin, offset, time_ms, copy = position
+    ) -> None:
+        """Apply a record's changes, and add what they did to an outcome."""
+        offset, time_ms, _, copy = entry
+        producer, changes = decoded
         stamp, rules = 0, self.merge_rules(origin, offset)
         for index, change in enumerate(changes):
-            if is_withheld(change):
+            entity_id, is_amendment = change["entity_id"], "steps" in change
+            if not entity_id and is_withheld(change):
                 continue
             try:
                 if (deltas := change["deltas"]) and deltas[-1]["path"] == TTL:
                     change = split_lifetime(change, rules)  # noqa: PLW2901 - the same, decoded
-                stamp = _check(change, time_ms, rules)
-                self._check_place(change, origin)
-                if self.buckets_ahead and self._is_in_bucket(change["entity_id"], position):
+                stamp = (
+                    _check_amendment(change, rules)
+                    if is_amendment
+                    else check_change(change, time_ms, clamps=rules > 1)
+                )
+                # A known entity's partition was checked at first sight.
+                if entity_id not in self.entities or change["origin_region"] != origin:
+                    self._check_place(change, origin)
+                if self.buckets_ahead and self._is_in_bucket(entity_id, origin, offset):
                     continue
-                version = tuple.__new__(Version, (stamp, shared(origin), offset, index))
+                version = _new_tuple(Version, (stamp, origin, offset, index))
                 entity = self._apply(change, version, producer, rules, reviewer)
             except EventError as error:
-                outcome.rejected.append(rejection(producer, change, index, error))
-                if isinstance(error, UnknownBaseError):
-                    outcome.wanted.append(wanted(change, error, stamp))
+                outcome.reject(producer, change, index, stamp, error)
                 continue
-            is_newest = entity is not None and not entity.has_newer_than(version)
-            if "steps" not in change:
+            is_newest = not (is_amendment or entity is None or entity.has_newer_than(version))
+            if not is_amendment:
                 is_late = change["change_id"].endswith(LATE)  # its stamp says nothing of delays
                 outcome.stamps.append(pack_stamp(time_ms) if is_late else stamp)
                 if not is_newest and (
-                    loser := superseded(self.entities[change["entity_id"]], change, version)
+                    loser := superseded(self.entities[entity_id], change, version)
                 ):
-                    losers = losers or []
-                    losers.append(loser)
+                    outcome.superseded.append(loser)
             if entity is not None:
                 outcome.touched.append(entity)
                 at = offset if copy is None else copy
                 place = pack_location(at, index, is_copy=copy is not None)
-                entity.note_place(place, is_newest=is_newest and "steps" not in change)
-        return losers
+                entity.note_place(place, is_newest=is_newest)
 
     def merge_rules(self, origin: str, offset: float = math.inf) -> int:
         """Return the rules of an origin's record, by default of its next one."""
@@ -230,11 +257,6 @@ class PartitionState:
             if offset < self.switches.get(origin, math.inf):
                 self.switches[origin] = offset
                 self.dirty.add(0)  # each bucket that is written lists them all
-
-    def _advance(self, position: Position) -> None:
-        origin, offset, time_ms, _ = position
-        self.vector[origin] = offset + 1
-        self.heard_ms[origin] = time_ms
 
     def bucket_vector(self, bucket: int) -> dict[str, int]:
         """Return the version vector of one bucket."""
@@ -335,7 +357,7 @@ class PartitionState:
 
     def shown(self, entity: Entity) -> Entity:
         """Return a stored entity as readers see it. It is valid until the next `await`."""
-        if self.overlay is None or entity.entity_id not in self.overlay:
+        if self.overlay is None or not self.overlay.origins or entity.entity_id not in self.overlay:
             return entity
         amended = self.overlay.view(entity)
         if LIFETIME in amended.fields:
@@ -489,10 +511,7 @@ class PartitionState:
                 f"origin_region = {change['origin_region']!r} in the log of {origin!r}: "
                 f"configure the producer with its own region"
             )
-        # Known entities were checked at first sight; hashing in Python costs more than applying.
         entity_id = change["entity_id"]
-        if entity_id in self.entities:
-            return
         right = partition_of(entity_id, self.partition_count)
         if right != self.partition:
             raise WrongPartitionError(
@@ -501,9 +520,9 @@ class PartitionState:
                 f"partitioner=murmur2_random)"
             )
 
-    def _is_in_bucket(self, entity_id: str, position: Position) -> bool:
+    def _is_in_bucket(self, entity_id: str, origin: str, offset: int) -> bool:
         """Tell whether the entity's bucket was taken after this record had been applied."""
-        return position.offset < self._ahead(entity_id).get(position.region, 0)
+        return offset < self._ahead(entity_id).get(origin, 0)
 
     def _ahead(self, entity_id: str) -> Mapping[str, int]:
         bucket = bucket_of(entity_id)
@@ -524,7 +543,7 @@ class PartitionState:
             change = self._as_put(change, version, producer)
         entity = self.entity(change["entity_id"])
         was_visible = entity.is_visible
-        is_ahead = rules > 1 and self.buckets_ahead
+        is_ahead = self.buckets_ahead and rules > 1
         vector = self.entity_vector(entity.entity_id) if is_ahead else self.vector
         apply: Callable[[], int | None]
         if self.tracker is not None:
@@ -536,7 +555,7 @@ class PartitionState:
             apply = partial(entity.apply, change, version, vector, rules)
         reviewer = None if "steps" in change else reviewer
         added = reviewer.review(entity, change, version, apply) if reviewer else apply()
-        if change["operation"] != "patch" and (is_base or entity.bases):
+        if (is_base or entity.bases) and change["operation"] != "patch":
             document = change["document"] if is_base else None
             stamp = change["hybrid_timestamp"] or version.stamp  # as its producer knows it
             base = None if document is None else Base(stamp, document)
@@ -576,10 +595,8 @@ class PartitionState:
         self.dirty.add(entity.bucket)
 
 
-def _check(change: StateChange, time_ms: int, rules: int) -> int:
-    """Check a change or amendment, and return its stamp."""
-    if "steps" not in change:
-        return check_change(change, time_ms, clamps=rules > 1)
+def _check_amendment(change: StateChange, rules: int) -> int:
+    """Check an amendment, and return its stamp."""
     if rules == 1:
         raise WrongEventTypeError("an Amendment under merge rules 1: only nodes write those")
     return check_amendment(change)

@@ -4,11 +4,14 @@ Those stand further on in the same log, after an outage of the owner behind its 
 the reader never stops: of what does not fit here, only the offsets are kept, to be read again.
 """
 
+import math
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from connectors.log import LogRecord, RecordRange, record_sizes
+from connectors.log import LogRecord, RecordRange
+from connectors.records import record_sizes
 from schemas.amendments import SWITCH
 from schemas.state_records import MARK
 from streams.state.records.previews import Reviewed, as_preview, reviewed_end_of
@@ -105,9 +108,10 @@ class ReviewQueue:
     def take(self) -> RecordRange:
         """Return the held records that have their verdicts, each after its previews."""
         held = self.held
-        shipped: list[LogRecord] = []
+        plain_end = min(self._reviewed_end, self._previews[0][0] if self._previews else math.inf)
+        shipped = held.records[: bisect_left(held.records, (plain_end,))]  # they have no previews
         rest = held._replace(from_offset=held.to_offset, records=[])
-        for index, record in enumerate(held.records):
+        for index, record in enumerate(held.records[len(shipped) :], len(shipped)):
             while self._previews and self._previews[0][0] <= record.offset:
                 shipped.append(self._previews.popleft()[1])
             if record.offset >= self._reviewed_end and self._awaits_verdict(record):

@@ -5,10 +5,13 @@ A partition that waits for a verdict holds up no other.
 
 import asyncio
 import contextlib
+from bisect import bisect_right
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
+from itertools import accumulate
 from typing import Final
 
-from connectors.log import Log, RecordRange, record_sizes
+from connectors.log import Log, RecordRange
+from connectors.records import record_sizes
 from streams.state.gossip.review_queue import ReviewQueue
 from streams.state.partitions.progress import Progress
 from streams.state.records.previews import PREVIEW_OFFSET, Reviewed
@@ -91,18 +94,20 @@ def _in_groups(ranges: Iterable[RecordRange]) -> Iterator[list[RecordRange]]:
     group: list[RecordRange] = []
     room_bytes = GROUP_BYTES
     for partition, from_offset, to_offset, records in ranges:
-        start = 0
-        start_offset = next_offset = from_offset
-        for index, size_bytes in enumerate(record_sizes(records)):
-            if size_bytes > room_bytes and (group or index > start):
-                if index > start:
-                    cut = records[start:index]
-                    group.append(RecordRange(partition, start_offset, next_offset, cut))
-                    start, start_offset = index, next_offset
-                yield group
-                group, room_bytes = [], GROUP_BYTES
-            room_bytes -= size_bytes
-            if records[index].offset != PREVIEW_OFFSET:
-                next_offset = records[index].offset + 1
+        before = [0, *accumulate(record_sizes(records))]  # the bytes before each record
+        start, start_offset = 0, from_offset
+        while True:
+            fitting = bisect_right(before, before[start] + room_bytes) - 1
+            stop = max(fitting, start if group else start + 1)
+            if stop >= len(records):
+                break
+            if cut := records[start:stop]:
+                offsets = (r.offset + 1 for r in reversed(cut) if r.offset != PREVIEW_OFFSET)
+                next_offset = next(offsets, start_offset)
+                group.append(RecordRange(partition, start_offset, next_offset, cut))
+                start, start_offset = stop, next_offset
+            yield group
+            group, room_bytes = [], GROUP_BYTES
+        room_bytes -= before[-1] - before[start]
         group.append(RecordRange(partition, start_offset, to_offset, records[start:]))
     yield group

@@ -149,7 +149,7 @@ class EntityOutput:
             raise LeftOutError("has clear text in an encrypted key-space: put it again at a node")
         return (merged_record(entity_id, value, version),)
 
-    def note_taken(self, entity_id: str, records: Sequence[NewRecord]) -> None:
+    def note_taken(self, taken: Mapping[str, Sequence[NewRecord]]) -> None:
         """See `Output`."""
 
     def _take_prepared(self) -> Comparison | None:

@@ -104,6 +104,6 @@ class Output(Protocol):
         """Return what makes the topic right for an entity; raises `LeftOutError`."""
         ...
 
-    def note_taken(self, entity_id: str, records: Sequence[NewRecord]) -> None:
-        """Note that the result of `records` is taken for writing, which may still fail."""
+    def note_taken(self, taken: Mapping[str, Sequence[NewRecord]]) -> None:
+        """Note that some entities' `records` are taken for writing, which may still fail."""
         ...

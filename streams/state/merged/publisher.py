@@ -31,9 +31,11 @@ import math
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import Final
 
-from connectors.log import Append, AtomicWriter, Log, NewRecord, TopicSpec, record_sizes
+from connectors.log import Append, AtomicWriter, Log, NewRecord, TopicSpec
+from connectors.records import record_sizes
 from connectors.retries import Retries
 from connectors.shared_transactions import SharedTransactions
 from connectors.timing import now_s, wait_for_event
@@ -357,42 +359,53 @@ class MergedPublisher:
 
     def _next_records(self, entity_ids: list[str]) -> list[NewRecord]:
         """Take the entities of one transaction from the list, and return their records."""
-        records: list[NewRecord] = []
+        taken = self._take_entities(entity_ids)
+        records = [*chain.from_iterable(taken.values())]
+        if max(record_sizes(records), default=0) + FRAMING_BYTES > self._limit_bytes:
+            taken = {key: some for key, some in taken.items() if self._fit(key, some)}
+            records = [*chain.from_iterable(taken.values())]
+        for entity_id in self.left_out.keys() & taken.keys():
+            del self.left_out[entity_id]
+        self.output.note_taken(taken)
+        return records
+
+    def _take_entities(self, entity_ids: list[str]) -> dict[str, Sequence[NewRecord]]:
+        taken: dict[str, Sequence[NewRecord]] = {}
+        read, records_of = self.owned.state.read, self.output.records
         size_bytes, last_version = 0, self._version + TRANSACTION_RECORDS
         while entity_ids and self._version < last_version and size_bytes < TRANSACTION_BYTES:
-            entity_id = entity_ids.pop()
+            if (entity_id := entity_ids.pop()) in taken:
+                continue
             self._version += 1
             try:
-                written = self._records_of(entity_id)
-                for record in written:
-                    record_bytes = record.size_bytes + FRAMING_BYTES
-                    size_bytes += record_bytes
-                    self._check_size(record_bytes)
+                if (entity := read(entity_id)) is None:
+                    self._check_home(entity_id)
+                taken[entity_id] = records = records_of(entity_id, entity, self._version)
             except LeftOutError as error:
                 self.left_out[entity_id] = str(error)
                 continue
-            self.left_out.pop(entity_id, None)
-            self.output.note_taken(entity_id, written)
-            records += written
-        return records
+            for record in records:
+                size_bytes += len(entity_id) + len(record.value or b"") + FRAMING_BYTES
+        return taken
 
-    def _records_of(self, entity_id: str) -> Sequence[NewRecord]:
-        entity = self.owned.state.read(entity_id)
-        if entity is None:
-            home = home_of(entity_id, self._shared.spec.partition_count)
-            if home not in (None, self._partition):
-                raise LeftOutError(
-                    f"belongs in partition {home}, but another producer wrote it here: delete "
-                    f"{self._topic}, which is then filled again"
-                )
-        return self.output.records(entity_id, entity, self._version)
-
-    def _check_size(self, record_bytes: int) -> None:
-        if record_bytes > self._limit_bytes:
+    def _check_home(self, entity_id: str) -> None:
+        home = home_of(entity_id, self._shared.spec.partition_count)
+        if home not in (None, self._partition):
             raise LeftOutError(
-                f"has {record_bytes:,} bytes: split it, or raise max.message.bytes of "
-                f"{self._topic} ({self._limit_bytes:,})"
+                f"belongs in partition {home}, but another producer wrote it here: delete "
+                f"{self._topic}, which is then filled again"
             )
+
+    def _fit(self, entity_id: str, records: Sequence[NewRecord]) -> bool:
+        """Tell whether the topic takes an entity's records, and leave the entity out if not."""
+        for size_bytes in record_sizes(records):
+            if (record_bytes := size_bytes + FRAMING_BYTES) > self._limit_bytes:
+                self.left_out[entity_id] = (
+                    f"has {record_bytes:,} bytes: split it, or raise max.message.bytes of "
+                    f"{self._topic} ({self._limit_bytes:,})"
+                )
+                return False
+        return True
 
 
 def _next_check_s() -> float:

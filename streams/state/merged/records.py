@@ -18,7 +18,7 @@ import xxhash
 from connectors.log import LogRecord, NewRecord
 from schemas.absence import ABSENCE_HEADER, Absence, absence_in
 from schemas.partitioning import partition_of
-from schemas.registry import Record, encode_event
+from schemas.registry import Record, event_encoder
 from streams.state.crdt.documents import compact_text
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import Merges
@@ -37,10 +37,8 @@ Encode = Callable[[Record], bytes]
 Rendered = Callable[[Entity], object]
 """Returns what `Entity.materialise` does with the same merges, and decrypts nothing."""
 
-
-def encode_value(merged: Record) -> bytes:
-    """Return a `MergedEntity` in Avro's single-object encoding."""
-    return encode_event("MergedEntity", merged)
+encode_value: Final[Encode] = event_encoder("MergedEntity")
+"""Returns a `MergedEntity` in Avro's single-object encoding."""
 
 
 def document_text(entity: Entity, merges: Merges, rendered: Rendered | None = None) -> str:
@@ -49,7 +47,7 @@ def document_text(entity: Entity, merges: Merges, rendered: Rendered | None = No
     Raises:
         TypeError, ValueError, RecursionError: A merge function returned what JSON cannot hold.
     """
-    if entity.document is not None and entity.has_only_document:
+    if entity.document is not None and (not entity.fields or entity.has_only_document):
         return entity.document
     merge = merges.get(entity.entity_type)
     dump = compact_text if merge is None else _to_json
@@ -72,11 +70,11 @@ def merged_value(entity: Entity, version: int, document: str, encode: Encode) ->
 
 def merged_record(entity_id: str, value: bytes | Absence, version: int) -> NewRecord:
     """Return an entity's record, or its tombstone."""
-    key = entity_id.encode(errors="surrogateescape")
+    key = entity_id.encode("utf-8", "surrogateescape")
     version_header = (VERSION_HEADER, b"%d" % version)
-    if isinstance(value, Absence):
-        return NewRecord(key, None, (version_header, (ABSENCE_HEADER, value.encode())))
-    return NewRecord(key, value, (version_header,))
+    if isinstance(value, bytes):  # the named tuple's own constructor takes twice the time
+        return tuple.__new__(NewRecord, (key, value, (version_header,), None))
+    return NewRecord(key, None, (version_header, (ABSENCE_HEADER, value.encode())))
 
 
 def entity_id_of(key: bytes | None) -> str:

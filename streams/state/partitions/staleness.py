@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from connectors.broker_clock import BrokerClock, monotonic_ms
 from connectors.log import Log
 from schemas.changes import DRIFT_MS_MAX
-from schemas.clocks import stamp_wall_ms
+from schemas.clocks import COUNT_BITS
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 
 SKEW_MS_MAX: Final = 1_000  # between a node and its brokers
@@ -122,4 +122,4 @@ class Staleness:
 def ages_ms(stamps: Iterable[int]) -> list[float]:
     """Return how long ago changes were made, by the node's clock. Only metrics rely on that."""
     now_ms = time.time_ns() / 1_000_000
-    return [now_ms - stamp_wall_ms(stamp) for stamp in stamps]
+    return [now_ms - (stamp >> COUNT_BITS) for stamp in stamps]

@@ -13,7 +13,7 @@ from schemas.clocks import pack_stamp
 from schemas.field_writes import CONTRIBUTING, needs_seen
 from schemas.framing import VALUE_ID_HEADERS, is_framed
 from schemas.input_forms import Form, form_of
-from schemas.registry import Record, encode_event
+from schemas.registry import HEADER_BYTES, Record, change_headers, encode_event
 from schemas.state_records import MARK, changes_of
 from schemas.time_marks import MarkKind, mark_kind_in
 from streams.state.records.previews import reviewed_end_of
@@ -29,7 +29,11 @@ _OFFSET_DIGITS_MAX: Final = 19
 
 def without_originals(part: RecordRange) -> RecordRange:
     """Return a range as other regions get it: an original keeps only its offset and time."""
-    return part._replace(records=[*map(_as_shipped, part.records)])
+    known_headers, records = change_headers(), [*part.records]
+    for index, (_, _, _, value, headers) in enumerate(part.records):
+        if headers or not value or value[:HEADER_BYTES] not in known_headers or value == MARK:
+            records[index] = _as_shipped(records[index])
+    return part._replace(records=records)
 
 
 def kind_at_origin(mark: LogRecord) -> MarkKind | None:

@@ -17,11 +17,12 @@ that forwards the record can tell an empty stretch from one that it lacks. A pre
 (`records.previews`) always has it, with the offset at which the log continues.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from connectors.log import Headers, LogRecord, NewRecord, RecordRange, record_sizes
+from connectors.log import Headers, LogRecord, NewRecord, RecordRange
+from connectors.records import record_sizes
 from schemas.errors import BadUnitError, EventError, MalformedMessageError, MissingOriginError
 from schemas.registry import Record, decode_bare, encode_bare
 from streams.state.records.previews import PREVIEW_OFFSET, is_wanted
@@ -30,9 +31,10 @@ REGION_HEADER: Final = "dwcp-origin-region"
 PARTITION_HEADER: Final = "dwcp-origin-partition"
 OFFSET_HEADER: Final = "dwcp-origin-offset"
 GAP_HEADER: Final = "dwcp-origin-gap"
+OFFSET_DIGITS_MAX: Final = 19
 _ORIGIN_HEADERS: Final = 3
-_OFFSET_DIGITS_MAX: Final = 19
-_PREVIEW_TEXT: Final = b"%d" % PREVIEW_OFFSET
+_new_tuple: Final = tuple.__new__  # in half the time of a named tuple's own constructor
+_FIELDS: Final = itemgetter("offset_delta", "record_time_ms", "key", "value", "headers")
 _NAME_AND_VALUE: Final = itemgetter("name", "value")
 
 
@@ -111,7 +113,7 @@ def replica_records(
             if headers or offset != expected:
                 headers = _with_gap(record, expected)
             headers = (*headers, region, partition, (OFFSET_HEADER, b"%d" % offset))
-            copies.append(NewRecord(key, value, headers, time_ms))
+            copies.append(_new_tuple(NewRecord, (key, value, headers, time_ms)))
             expected = offset + 1
         elif offset == PREVIEW_OFFSET and is_wanted(record, cursor):
             place = origin_headers(Origin(origin, part.partition, offset))
@@ -163,21 +165,6 @@ def read_origin(headers: Iterable[tuple[str, bytes]]) -> Origin:
         ) from error
 
 
-def with_origin_offsets(
-    copies: Iterable[LogRecord], like: Origin
-) -> Iterator[tuple[LogRecord, int]]:
-    """Yield each record and its origin's offset, up to one that has to go to `read_origin`."""
-    same_log = origin_headers(like)[:-1]
-    for copy in copies:
-        if copy.headers[-_ORIGIN_HEADERS:-1] != same_log:
-            return
-        name, offset = copy.headers[-1]
-        is_number = offset.isdigit() or offset == _PREVIEW_TEXT
-        if name != OFFSET_HEADER or not is_number or len(offset) > _OFFSET_DIGITS_MAX:
-            return
-        yield copy, int(offset)
-
-
 def _range_record(part: RecordRange, record_bytes_max: int) -> Record:
     sized = zip(part.records, record_sizes(part.records), strict=True)
     return {
@@ -201,13 +188,13 @@ def _range_record(part: RecordRange, record_bytes_max: int) -> Record:
 def _record_range(part: Record) -> RecordRange:
     first = part["from_offset"]
     records = [
-        LogRecord(
-            first + record["offset_delta"],
-            record["record_time_ms"],
-            record["key"],
-            record["value"],
-            tuple(map(_NAME_AND_VALUE, record["headers"])),
+        _new_tuple(
+            LogRecord, (first + delta, time_ms, key, value, _pairs(headers) if headers else ())
         )
-        for record in part["records"]
+        for delta, time_ms, key, value, headers in map(_FIELDS, part["records"])
     ]
     return RecordRange(part["partition"], first, part["to_offset"], records)
+
+
+def _pairs(headers: Iterable[Record]) -> Headers:
+    return tuple(map(_NAME_AND_VALUE, headers))

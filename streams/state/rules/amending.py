@@ -131,7 +131,7 @@ class Amending:
         offset = version.offset if self.original_offset is None else self.original_offset
         earlier = self.unseen.earlier(entity.entity_id, offset)
         view = earlier.view if earlier else partial(self.overlay.view, entity)
-        if earlier or entity.entity_id in self.overlay:
+        if earlier or (self.overlay.origins and entity.entity_id in self.overlay):
             deltas = in_order(change["deltas"])
             before = view(Scope.of(deltas) if deltas else WHOLE)
         is_put = change["operation"] == "put"

@@ -35,6 +35,7 @@ class Overlay:
 
     Attributes:
         waiting: Previews whose changes are not applied yet, by origin, in order.
+        origins: See `Amended`.
         on_added: Told each amendment that begins to count, with its origin.
     """
 
@@ -44,6 +45,7 @@ class Overlay:
         # Weak, because a loaded partition is frozen: in a cycle it would never be freed.
         self._state: PartitionState = weakref.proxy(state)
         self._steps: dict[str, dict[str, UnappliedSteps]] = {}  # by origin and entity
+        self.origins: Collection[str] = self._steps.keys()
 
     def __contains__(self, entity_id: object) -> bool:
         return bool(self._steps) and any(entity_id in steps for steps in self._steps.values())

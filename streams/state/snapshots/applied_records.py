@@ -6,10 +6,11 @@ kept, and compared with the log whenever its leader epoch has changed.
 """
 
 import json
-import zlib
 from collections import deque
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
+
+import deflate
 
 from connectors.errors import LogDivergedError, OpenTransactionError
 from connectors.log import EpochOffset, Headers, Log, LogRecord, PartitionOffsets, TopicPartition
@@ -46,7 +47,7 @@ class AppliedRecords:
     def note(self, records: Iterable[LogRecord]) -> None:
         """Remember records that were applied; their offsets ascend."""
         last = self.checksums[-1][0] if self.checksums else -1
-        self.checksums += [(r.offset, _checksum(r)) for r in records if r.offset > last]
+        self.checksums += _checksums(records, last)
 
     def has(self, offset: int) -> bool:
         """Tell whether the record at an offset is among those that are remembered."""
@@ -113,7 +114,7 @@ class AppliedRecords:
             return None
         first, end = min(applied), min(max(applied) + 1, bounds.last_stable_offset)
         records = records_until(log, tp[0], {tp[1]: first}, {tp[1]: end})
-        stored = {record.offset: _checksum(record) async for _, record in records}
+        stored = {at: crc async for _, record in records for at, crc in _checksums([record])}
         differing = next((at for at, crc in applied.items() if stored.get(at) != crc), None)
         if differing is None:
             return None
@@ -197,8 +198,13 @@ async def has_record(log: Log, tp: TopicPartition, offset: int, checksum: int) -
     if not starts[partition] <= offset < ends[partition]:
         return False
     records = records_until(log, topic, {partition: offset}, {partition: offset + 1})
-    return checksum in [_checksum(record) async for _, record in records]
+    return (offset, checksum) in _checksums([record async for _, record in records])
 
 
-def _checksum(record: LogRecord) -> int:
-    return zlib.crc32(record.value or b"", record.record_time_ms & 0xFFFFFFFF)
+def _checksums(records: Iterable[LogRecord], after: int = -1) -> list[tuple[int, int]]:
+    """Return offsets and checksums. They are zlib's, which libdeflate computes six times faster."""
+    return [
+        (offset, deflate.crc32(value or b"", time_ms & 0xFFFFFFFF))
+        for offset, time_ms, _, value, _ in records
+        if offset > after
+    ]

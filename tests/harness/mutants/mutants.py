@@ -189,21 +189,21 @@ MUTANTS: Final = (
     ),
     Mutant(
         "duplicate check off by one",
-        f"{_PARTITION}.apply",
-        "offset < self.vector.get(origin, 0)",
-        "offset < self.vector.get(origin, 0) - 1",
+        f"{_PARTITION}.apply_some",
+        "(self.vector.get(origin, 0),)",
+        "(self.vector.get(origin, 0) - 1,)",
     ),
     Mutant(
         "duplicates are applied again",
-        f"{_PARTITION}.apply",
-        "is_duplicate = offset < self.vector.get(origin, 0)",
-        "is_duplicate = False",
+        f"{_PARTITION}.apply_some",
+        "(self.vector.get(origin, 0),)",
+        "(0,)",
     ),
     Mutant(
         "vector stays before a poison record",
-        f"{_PARTITION}.apply",
-        "outcome.rejected.append(Rejected(-1, error))",
-        "outcome.rejected.append(Rejected(-1, error)); self.vector[origin] = offset",
+        f"{_PARTITION}.apply_some",
+        "self.vector[origin] = offset + 1",
+        "self.vector[origin] = offset + (not outcome.rejected)",
     ),
     Mutant(
         "a bad change hides the rest of its batch",
@@ -250,8 +250,8 @@ MUTANTS: Final = (
     Mutant(
         "a bucket applies again what it holds",
         f"{_PARTITION}._is_in_bucket",
-        "position.offset < self._ahead(entity_id).get(position.region, 0)",
-        "position.offset < 0",
+        "offset < self._ahead(entity_id).get(origin, 0)",
+        "offset < 0",
     ),
     Mutant(
         "a bucket of which a part is missing counts",
@@ -274,13 +274,13 @@ MUTANTS: Final = (
     ),
     Mutant(
         "an answer claims to be fresher than it is",
-        f"{_PARTITION}._advance",
+        f"{_PARTITION}.apply_some",
         "self.heard_ms[origin] = time_ms",
         "self.heard_ms[origin] = time_ms + 50",
     ),
     Mutant(
         "a record of a newer schema is passed over",
-        f"{_PARTITION}.apply",
+        f"{_PARTITION}.apply_some",
         "and (origin, offset) not in self.skipped",
         "and self.skipped is None",
     ),
@@ -335,8 +335,8 @@ MUTANTS: Final = (
     Mutant(
         "offsets are counted, not claimed",
         f"{_REPLICATION}:_record_range",
-        'first + record["offset_delta"]',
-        'first + part["records"].index(record)',
+        "first + delta,",
+        'first + [record["offset_delta"] for record in part["records"]].index(delta),',
     ),
     Mutant(
         "the replica topic forgets the append time",

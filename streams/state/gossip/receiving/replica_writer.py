@@ -9,6 +9,7 @@ import contextlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final
 
 import structlog
@@ -218,5 +219,5 @@ def joined(ranges: Iterable[RecordRange]) -> dict[int, list[RecordRange]]:
 
 
 def _one_range(run: Sequence[RecordRange]) -> RecordRange:
-    records = [record for part in run for record in part.records]
+    records = [*chain.from_iterable(part.records for part in run)]
     return RecordRange(run[0].partition, run[0].from_offset, run[-1].to_offset, records)

@@ -3,7 +3,8 @@
 import asyncio
 from typing import Final
 
-from connectors.log import RecordRange, record_sizes
+from connectors.log import RecordRange
+from connectors.records import record_sizes
 
 FULL_BYTES: Final = 1 << 18  # a unit of this size gains nothing by waiting for more
 

@@ -13,8 +13,9 @@ Reviews begin after the log's first *switch* record. What stands before it follo
 import asyncio
 import contextlib
 import weakref
+from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -32,7 +33,7 @@ from schemas.errors import (
 from schemas.registry import encode_event, event_header
 from schemas.safe_text import safe_text
 from streams.state.crdt.entity import Entity
-from streams.state.crdt.outcomes import Outcome, Position, as_batch
+from streams.state.crdt.outcomes import Outcome, as_batch
 from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.appending.oversized import append_or_dead_letter
 from streams.state.partitions.appending.previews import Previews
@@ -41,6 +42,7 @@ from streams.state.partitions.lifecycle import Lifecycle, Phase
 from streams.state.records.conversion import original_offset
 from streams.state.records.dead_letters import Place
 from streams.state.records.previews import Reviewed, reviewed_end_of, reviewed_header
+from streams.state.records.stretches import Stretch
 from streams.state.rules.amending import Amending, Refusal
 from streams.state.rules.steps import Draft
 from streams.state.rules.unapplied import Amendment
@@ -58,7 +60,7 @@ class Amender:
 
     Attributes:
         written_end: The offset after the last record that this owner has appended to our log.
-        changes_end: The offset after the last record with changes that it has reviewed.
+        changes_end: The offset after the last stretch with changes that it has reviewed.
     """
 
     def __init__(
@@ -123,21 +125,25 @@ class Amender:
             if (record.value or b"").startswith(event_header("Amendment")):
                 self.amending.expect_stored(record.value or b"", record.offset)
 
-    def apply(self, record: LogRecord, position: Position) -> Outcome:
-        """Apply a record of our log, and review it unless an earlier owner has."""
-        if record.headers and record.offset >= self._state.vector.get(self._region, 0):
-            self._snapshots.receipts.note(record)
-        if self._region not in self._state.switches or record.offset < self._reviewed_end:
-            return self._state.apply(record.value, position)
-        original = original_offset(record) if record.headers else None
+    def apply(self, stretch: Stretch, is_late: Callable[[], bool]) -> Outcome:
+        """As `PartitionState.apply_some`, for our log. It reviews what no earlier owner has."""
+        region, records, entries = stretch
+        first = records[0]  # a record with headers is alone, and so is a switch
+        if first.headers and first.offset >= self._state.vector.get(region, 0):
+            self._snapshots.receipts.note(first)
+        if region not in self._state.switches:
+            return self._state.apply_some(region, entries, None, is_late)
+        if reviewed_count := bisect_left(entries, (self._reviewed_end,)):
+            return self._state.apply_some(region, entries[:reviewed_count], None, is_late)
+        original = original_offset(first) if first.headers else None
         self.amending.original_offset = original
-        self.amending.converted_ms = None if original is None else record.record_time_ms
-        outcome = self._state.apply(record.value, position, self.amending)
+        self.amending.converted_ms = None if original is None else first.record_time_ms
+        outcome = self._state.apply_some(region, entries, self.amending, is_late)
         if outcome.stamps:
             self._has_news = True
-            self.changes_end = record.offset + 1
+            self.changes_end = records[outcome.record_count - 1].offset + 1
         for refusal in self.amending.take_refusals():
-            refusal.error.release_frames()
+            record = records[bisect_left(entries, (refusal.version.offset,))]
             self._letters.append((record, refusal))
             self._letter_bytes += record.size_bytes
             self._snapshots.receipts.note_refusal(record, refusal.version[3], refusal.error)

@@ -2,6 +2,8 @@
 
 import asyncio
 from collections import defaultdict
+from operator import attrgetter
+from typing import Final
 
 from connectors.log import LogRecord, NewRecord, RecordRange
 from schemas.errors import RecordTooLargeError
@@ -13,6 +15,8 @@ from streams.state.records.previews import PREVIEW_OFFSET
 from streams.state.records.replication import Origin, read_copied, replica_records
 from streams.state.snapshots.last_records import LastRecords
 from streams.topics import REPLICA, STATE
+
+_OFFSET: Final = attrgetter("offset")
 
 
 class ReplicaAppender:
@@ -53,15 +57,17 @@ class ReplicaAppender:
             cursor, gap = self.cursor(origin), self._gaps.get(origin)
             gap_from = gap.start if gap and gap.stop == cursor else cursor
             records = replica_records(origin, part, {part.partition: cursor}, gap_from)
+            unseen = new = part.records
+            if min(map(_OFFSET, part.records), default=cursor) < cursor:
+                unseen = [record for record in part.records if not 0 <= record.offset < cursor]
+                new = [record for record in unseen if record.offset >= cursor]  # no previews
             if records:
                 for guard in self._context.guards:
-                    unseen = (r for r in part.records if not 0 <= r.offset < cursor)
                     await guard.before_records(self._state.partition, origin, unseen)
                 try:
                     await self._append(records)
                 except RecordTooLargeError:
                     await self._append_singly(origin, records)
-            new = [record for record in part.records if record.offset >= cursor]  # no previews
             if new:
                 self._last_records.note(origin, new[-1].offset, new[-1].record_time_ms)
                 gap_from = new[-1].offset + 1

@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection
 from functools import partial
 from itertools import takewhile
 
-from connectors.log import LogRecord, NewRecord
+from connectors.log import NewRecord
 from schemas.amendments import Undo
 from schemas.changes import StateChange
 from schemas.errors import EventError
@@ -19,6 +19,7 @@ from streams.state.records.previews import (
     undo_headers,
     undo_of,
 )
+from streams.state.records.stretches import Stretch
 from streams.state.rules.amending import Amending
 from streams.state.rules.mending import Mending
 from streams.state.rules.unapplied import Amendment
@@ -51,15 +52,15 @@ class Previews:
         for key, record in stored.take_loaded():
             self._add(key, record.value or b"", undo_of(record.headers))
 
-    def apply(self, copy: LogRecord, position: Position) -> Outcome:
-        """As `PartitionState.apply`, for a record of the replica topic."""
-        origin = position.region
+    def apply(self, stretch: Stretch, is_late: Callable[[], bool]) -> Outcome:
+        """As `PartitionState.apply_some`, for the replica topic; only one while previews wait."""
+        origin, copy, position = stretch.region, stretch.records[0], stretch.position(0)
         if position.offset == PREVIEW_OFFSET:
             if offsets := preview_offsets(copy):
                 self._add(PreviewKey(origin, *offsets), copy.value or b"", undo_of(copy.headers))
-            return self._state.apply(None, position)  # a duplicate
+            return Outcome(is_duplicate=True)
         if origin not in self._overlay.waiting:
-            return self._state.apply(copy.value, position)
+            return self._state.apply_some(origin, stretch.entries, None, is_late)
         refusals = None
         # A replay has our later writes already, so it would mend what they have replaced.
         if self._state.merge_rules(self._region) > 1 and not self._was_reviewed(copy.offset):

@@ -36,7 +36,7 @@ from schemas.state_records import MARK
 from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.appending.amender import Amender
 from streams.state.partitions.applying.record_steps import RecordStep, next_step
-from streams.state.partitions.applying.runs import RunApplier, consecutive
+from streams.state.partitions.applying.runs import RunApplier
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.lifecycle import Lifecycle, Phase
 from streams.topics import REPLICA, STATE
@@ -248,19 +248,18 @@ class RecordApplier:
         No hole may stand before them, unless the topic is paused. Then they are only searched. So
         if a pause ends while we wait, none is taken, and the caller has to decide anew.
         """
-        run = consecutive(records, start)
         if topic == STATE:
-            return await self._runs.apply_own(run)
+            return await self._runs.apply_own(records, start)
         if self._lifecycle.phase is Phase.ACTIVE:
             if _is_time_mark(records[start]):
                 # Time marks change no entity, so an idle node need not ask where our log ends.
-                run = takewhile(_is_time_mark, run)
+                records, start = [*takewhile(_is_time_mark, records[start:])], 0
             else:
                 ended_before = self._ended_pauses[topic]
                 await self._apply_own_first(fetched_s)
                 if self._ended_pauses[topic] != ended_before:
                     return 0
-        return await self._runs.apply_copies(run)
+        return await self._runs.apply_copies(records, start)
 
     async def _apply_own_first(self, fetched_s: float) -> None:
         """Apply all that our log had when some copies were fetched; see the class."""

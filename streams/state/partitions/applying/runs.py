@@ -9,12 +9,14 @@ Each record ends in one of three ways:
 
 Records are applied in *runs*: consecutive records of one origin, of which only the first may need
 Kafka before it is applied. So a run needs no `await` in between, and its bookkeeping is done once.
+Within it, the usual records stay together as well: see `records.stretches`.
 """
 
 import time
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, takewhile
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
+from operator import itemgetter
+from typing import Final, NamedTuple, TypeVar
 
 import structlog
 
@@ -48,19 +50,17 @@ from streams.state.records.conversion import kind_at_origin
 from streams.state.records.dead_letters import Letter, Place
 from streams.state.records.pauses import Pause
 from streams.state.records.previews import PREVIEW_OFFSET
-from streams.state.records.replication import Origin, read_origin, with_origin_offsets
+from streams.state.records.replication import Origin, read_origin
+from streams.state.records.stretches import Stretch, copy_stretches, own_stretches
 from streams.state.snapshots.store import SnapshotStore
-from streams.topics import APPLIED, REPLICA, STATE, UNREADABLE
+from streams.topics import APPLIED, REPLICA, STATE
 from transport.aio.time_slices import SLICE_MAX_S
 
 log = structlog.get_logger(__name__)
 
-# A transaction's marker takes one offset. More may be aborted records, or records that are gone.
-MARKER_OFFSETS: Final = 1
-
-_new_tuple: Final = tuple.__new__  # in half the time of a named tuple's own constructor
-_Placed = tuple[LogRecord, int]  # with its offset in its origin's log
-_Applied = tuple[LogRecord, int, Outcome]  # likewise, and what it did
+_OFFSET: Final = itemgetter(0)  # of an entry
+_Applied = tuple[Stretch, Outcome]
+_T = TypeVar("_T")
 
 
 class RunCollaborators(NamedTuple):
@@ -118,9 +118,9 @@ class RunApplier:
         self._detour = parts.detour
         self.witness = Witness(context, state, parts.amender.amending.recent, self.positions)
 
-    async def apply_own(self, records: Iterator[LogRecord]) -> int:
-        """Apply a run of our log, and return how many of the records it has dealt with."""
-        first = next(records)
+    async def apply_own(self, records: Sequence[LogRecord], start: int) -> int:
+        """Apply a run of our log from an index on, and return how many records it has taken."""
+        first = records[start]
         origin = Origin(self._region, self._partition, first.offset)
         if pause := self.pauses.get(STATE):
             pause.look_at(origin, first)
@@ -136,20 +136,19 @@ class RunApplier:
             return 1
         if is_new and first.headers:
             await self.witness.prepare(first)
-        run = chain((first,), takewhile(self._is_ordinary, records))
         end_s = time.monotonic() + SLICE_MAX_S
-        placed = ((record, record.offset) for record in run)
-        count = self._apply(STATE, self._region, placed, end_s)
+        run = own_stretches(self._region, records, start, self._is_ordinary)
+        count = self._apply(STATE, run, end_s)
         self.hidden.note_applied()
         await self._end_run(end_s)
         return count
 
-    async def apply_copies(self, records: Iterator[LogRecord]) -> int:
-        """Apply a run of the replica topic, and return how many of the records it has dealt with.
+    async def apply_copies(self, records: Sequence[LogRecord], start: int) -> int:
+        """As `apply_own`, for the replica topic.
 
         A copy's headers name its origin, and its offset in that region's log.
         """
-        first = next(records)
+        first = records[start]
         pause = self.pauses.get(REPLICA)
         try:
             origin = read_origin(first.headers)
@@ -161,9 +160,8 @@ class RunApplier:
             pause.look_at(origin, first)
             self._note_unapplied(origin, first)
             return 1
-        run = chain([(first, origin.offset)], with_origin_offsets(records, origin))
         end_s = time.monotonic() + SLICE_MAX_S
-        count = self._apply(REPLICA, origin.region, run, end_s)
+        count = self._apply(REPLICA, copy_stretches(origin, records, start), end_s)
         await self._end_run(end_s)
         return count
 
@@ -173,35 +171,45 @@ class RunApplier:
         if is_late:
             await self._context.bulk.slices.wait()
 
-    def _apply(self, topic: str, region: str, run: Iterable[_Placed], end_s: float) -> int:
+    def _apply(self, topic: str, run: Iterator[Stretch], end_s: float) -> int:
         """Apply records until one pauses the topic or the time is up, and return their number."""
+
+        def is_late() -> bool:
+            return time.monotonic() >= end_s
+
         applied: list[_Applied] = []
-        is_own = topic == STATE
-        # Both call `PartitionState.apply`, and keep the overlay of unapplied amendments in step.
-        apply = self._amender.apply if is_own else self._amender.previews.apply
-        for record, offset in run:
-            copy_offset = None if is_own else record.offset
-            position = _new_tuple(Position, (region, offset, record.record_time_ms, copy_offset))
-            if self.witness.is_watching:
-                self.witness.note(record, position)
+        stretch = next(run, None)
+        while stretch is not None:
             try:
-                outcome = apply(record, position)
+                outcome = self._apply_some(topic, stretch, is_late)
             except UnknownSchemaError:
-                self._note_applied(topic, region, applied)
-                self._pause_at_newer_schema(topic, Origin(region, self._partition, offset), record)
-                return len(applied) + 1
-            if outcome.superseded:
-                self._count_superseded(position, outcome.superseded)
-            if outcome.rejected:
-                self._set_aside(topic, region, record, outcome)
-            if record.value == MARK and not outcome.is_duplicate:
-                kind = kind_at_origin(record) if is_own else mark_kind_in(record.headers)
-                self._state.expiry.note_mark(region, record.record_time_ms, kind)
-            applied.append((record, offset, outcome))
-            if time.monotonic() >= end_s:
-                break
-        self._note_applied(topic, region, applied)
-        return len(applied)
+                count = self._note_applied(topic, applied)
+                self._pause_at_newer_schema(topic, stretch)
+                return count + 1
+            done, rest = stretch.split(outcome.record_count)
+            self._settle_last(topic, done, outcome)
+            applied.append((done, outcome))
+            stretch = None if is_late() else rest or next(run, None)
+        return self._note_applied(topic, applied)
+
+    def _apply_some(self, topic: str, stretch: Stretch, is_late: Callable[[], bool]) -> Outcome:
+        """Call `PartitionState.apply_some`, and keep the overlay of amendments in step."""
+        if self.witness.is_watching:
+            stretch, _ = stretch.split(1)
+            self.witness.note(stretch.records[0], stretch.position(0))
+        apply = self._amender.apply if topic == STATE else self._amender.previews.apply
+        return apply(stretch, is_late)
+
+    def _settle_last(self, topic: str, stretch: Stretch, outcome: Outcome) -> None:
+        """Do what is rarely needed. A record that needs it ends a call of `apply_some`."""
+        record = stretch.records[-1]
+        if outcome.superseded:
+            self._count_superseded(stretch.position(-1), outcome.superseded)
+        if outcome.rejected:
+            self._set_aside(topic, stretch.region, record, outcome)
+        if record.value == MARK and not outcome.is_duplicate:
+            kind = kind_at_origin(record) if topic == STATE else mark_kind_in(record.headers)
+            self._state.expiry.note_mark(stretch.region, record.record_time_ms, kind)
 
     def _is_ordinary(self, record: LogRecord) -> bool:
         """Tell whether a record of our log can be applied without asking Kafka first."""
@@ -224,10 +232,11 @@ class RunApplier:
         self.hidden.note_original(record.offset, self._converter.converted_end)
         return pause
 
-    def _pause_at_newer_schema(self, topic: str, origin: Origin, record: LogRecord) -> None:
+    def _pause_at_newer_schema(self, topic: str, stretch: Stretch) -> None:
+        origin = Origin(stretch.region, self._partition, stretch.position(0).offset)
         self._pause(topic, Pause(origin, NewerSchemaError(*origin)))
         if topic == REPLICA:
-            self._note_unapplied(origin, record)
+            self._note_unapplied(origin, stretch.records[0])
 
     def _pause(self, topic: str, pause: Pause) -> None:
         self.pauses[topic] = pause
@@ -273,48 +282,41 @@ class RunApplier:
             rejected = record if event is None else record._replace(value=event)
             self.letters.add(Letter(region, place, rejected, error))
 
-    def _note_applied(self, topic: str, region: str, applied: Sequence[_Applied]) -> None:
-        """Do the bookkeeping for some records, and move the position past them."""
-        if not applied:
-            return
+    def _note_applied(self, topic: str, applied: Sequence[_Applied]) -> int:
+        """Do the bookkeeping for a run, move the position past it, and count its records."""
         # A preview has a place in the replica topic, but is no record of its origin's log.
-        if of_log := [entry for entry in applied if entry[1] != PREVIEW_OFFSET]:
-            self._note_outcomes(topic, region, of_log)
-        self._advance(topic, [record for record, _, _ in applied])
+        if of_log := [done for done in applied if done[0].entries[0][0] != PREVIEW_OFFSET]:
+            self._note_outcomes(topic, of_log)
+        if records := _joined(stretch.records for stretch, _ in applied):
+            self._advance(topic, records)
+        return len(records)
 
-    def _note_outcomes(self, topic: str, region: str, applied: Sequence[_Applied]) -> None:
-        records, offsets, outcomes = zip(*applied, strict=True)
-        touched = [entity for outcome in outcomes for entity in outcome.touched]
+    def _note_outcomes(self, topic: str, applied: Sequence[_Applied]) -> None:
+        region = applied[0][0].region
+        touched = _joined(outcome.touched for _, outcome in applied)
         if topic == REPLICA:
-            last_offset = max(offsets)
-            last_record = records[offsets.index(last_offset)]
-            self._snapshots.last_records.note(region, last_offset, last_record.record_time_ms)
+            offset, time_ms, *_ = max((stretch.entries[-1] for stretch, _ in applied), key=_OFFSET)
+            self._snapshots.last_records.note(region, offset, time_ms)
             if touched:
                 self._amender.note_merged(touched)
         # A recovery repeats what an earlier owner has counted, and has no readers yet.
         if self._lifecycle.phase is not Phase.RECOVERING:
-            self._report(region, records, outcomes)
+            self._report(region, applied)
             self._context.view.notify(touched)
 
-    def _report(
-        self, region: str, records: Sequence[LogRecord], outcomes: Sequence[Outcome]
-    ) -> None:
+    def _report(self, region: str, applied: Sequence[_Applied]) -> None:
         """Count records for the node's status, and show the new ones to those who watch."""
         context = self._context
-        new = [
-            record
-            for record, outcome in zip(records, outcomes, strict=True)
-            if not outcome.is_duplicate
-        ]
-        if len(new) < len(records):
-            context.duplicates[region] += len(records) - len(new)
+        if count := sum(outcome.record_count for _, outcome in applied if outcome.is_duplicate):
+            context.duplicates[region] += count
+        new = _joined(stretch.records for stretch, outcome in applied if not outcome.is_duplicate)
         if not new:
             return
         context.view.staleness.hear(self._partition, region, new[-1].record_time_ms)
         for watcher in context.view.record_watchers:
             for record in new:
                 watcher(region, record)
-        stamps = [stamp for outcome in outcomes for stamp in outcome.stamps]
+        stamps = _joined(outcome.stamps for _, outcome in applied)
         context.changes[region] += len(stamps)
         if region != self._region:
             context.visible_ms.observe(ages_ms(stamps))
@@ -344,17 +346,8 @@ class RunApplier:
         self._context.view.progress.happened()
 
 
-def consecutive(records: Sequence[LogRecord], start: int) -> Iterator[LogRecord]:
-    """Yield the records from an index on, up to the next that needs a `RecordStep` of its own."""
-    previous = records[start]
-    yield previous
-    for index in range(start + 1, len(records)):
-        record = records[index]
-        gap = record.offset - previous.offset - 1
-        if not 0 <= gap <= MARKER_OFFSETS or record.headers == UNREADABLE:
-            return
-        yield record
-        previous = record
+def _joined(parts: Iterable[Iterable[_T]]) -> list[_T]:
+    return [*chain.from_iterable(parts)]
 
 
 def _needs_conversion(record: LogRecord) -> bool:

@@ -9,7 +9,7 @@ from collections import deque
 from typing import Final, NamedTuple
 
 from connectors.log import LogRecord
-from connectors.records import PORTION_BYTES, PORTION_RECORDS
+from connectors.records import PORTION_BYTES, PORTION_RECORDS, record_sizes
 from connectors.supervisor import Fail, vital
 from streams.state.partitions.owning.manager import PartitionManager
 from streams.worker.batch_delivery import Delivery, DeliverySource, TopicRound
@@ -93,7 +93,7 @@ class RoundApplier:
     async def _share_event_loop(self, records: list[LogRecord]) -> None:
         """Wait for a time slice before a portion of a large event."""
         self._event_records += len(records)
-        self._event_bytes += sum([len(record.value or b"") for record in records])
+        self._event_bytes += sum(record_sizes(records))
         # A small event is not divided: each piece would be shipped and published by itself.
         is_large = self._event_records > PORTION_RECORDS or self._event_bytes > PORTION_BYTES
         if is_large:

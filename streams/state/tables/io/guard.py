@@ -22,6 +22,7 @@ from streams.state.tables.rows import OLD_ROW, Row, row_change, row_type_of, sta
 from streams.state.tables.stamps import is_old, rescue_stamp
 
 _OLD_ROW: Final = OLD_ROW.encode()
+_PLUS: Final = _OLD_ROW[0]  # few records have it, and one byte is found ten times faster
 
 _Arrival = tuple[int, str]  # a row's stamp, and its region
 
@@ -39,7 +40,7 @@ class OldRowGuard:
         stamps = {
             change["entity_id"]: (change["hybrid_timestamp"] or 0, origin)
             for record in records
-            if _OLD_ROW in (record.value or b"")
+            if _PLUS in (value := record.value or b"") and _OLD_ROW in value
             for change in _changes(record, origin)
             if change["change_id"].endswith(OLD_ROW)
         }

@@ -128,10 +128,11 @@ class RowOutput:
             records[-1] = NewRecord(key, value, headers, written_ms(put.stamp))
         return records
 
-    def note_taken(self, entity_id: str, records: Sequence[NewRecord]) -> None:
+    def note_taken(self, taken: Mapping[str, Sequence[NewRecord]]) -> None:
         """See `Output`."""
-        if records:
-            self.published.note_taken(entity_id, records[-1])
+        for entity_id, records in taken.items():
+            if records:
+                self.published.note_taken(entity_id, records[-1])
 
     def _replan(self) -> list[str]:
         """Return the rows that may be written differently now."""
