@@ -143,6 +143,7 @@ class Amender:
             self._has_news = True
             self.changes_end = records[outcome.record_count - 1].offset + 1
         for refusal in self.amending.take_refusals():
+            refusal.error.release_frames()
             record = records[bisect_left(entries, (refusal.version.offset,))]
             self._letters.append((record, refusal))
             self._letter_bytes += record.size_bytes
