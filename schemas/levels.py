@@ -53,6 +53,7 @@ COPIED_KEYS: Final = Feature("copying regional keys without a rule", 3, Readers.
 CLOSED_LETTERS: Final = Feature("telling which dead letters are closed", 3, Readers.NODE)
 ALL_GROUPS: Final = Feature("reporting groups that no rule names", 3, Readers.NODE)
 DIALLING_IN: Final = Feature("a peer that dials in", 3, Readers.REGION)
+STATE_HISTORY: Final = Feature("the history of state", 3, Readers.REGION)
 FEATURES: Final = (
     DETOUR_WAIT,
     SERVICE_CREDENTIALS,
@@ -66,4 +67,5 @@ FEATURES: Final = (
     CLOSED_LETTERS,
     ALL_GROUPS,
     DIALLING_IN,
+    STATE_HISTORY,
 )

@@ -136,6 +136,7 @@ class SettingPrefix(enum.StrEnum):
         _NOTE,
         "The offsets of an input before which a subject is erased",
     )
+    UNDO = ("undo/DIGEST", _NOTE, "The times of an undo that is not finished", _ALWAYS_KEPT)
     ERASURE = ("erasure/REQUEST", _NOTE, "An erasure, and each region's report")
 
     # Mirror rules

@@ -13,6 +13,7 @@ STATE: Final = "dwcp.state"
 REPLICA: Final = "dwcp.replica.state"
 MERGED: Final = "dwcp.merged"  # each entity as this region has merged it
 SNAPSHOTS: Final = "dwcp.snapshots"
+HISTORY: Final = "dwcp.history"  # older snapshots, from which the past is rebuilt
 DEADLETTER: Final = "dwcp.deadletter"
 LINKS: Final = "dwcp.links"
 FORECASTS: Final = "dwcp.forecasts"  # the newest of each link
@@ -78,6 +79,7 @@ _AWAY: Final = "a region that is away for longer cannot catch up from the log"
 _RETENTION_COSTS: Final = {
     STATE: _AWAY,
     REPLICA: _AWAY,
+    HISTORY: "state can be undone at most that far",
     DEADLETTER: "dead letters expire after that time",
     LINKS: "the history of links reaches back only that far",
     BASELINES: "baselines expire after that time",
@@ -149,6 +151,19 @@ def merged_spec(settings: TopicSettings, name: str = MERGED) -> TopicSpec:
     return TopicSpec(name, settings.partition_count, copies, _COMPACTED | own | _durable(copies))
 
 
+def history_spec(settings: TopicSettings) -> TopicSpec:
+    """Return the topic of checkpoints. Nodes delete them, and Kafka those that they leave."""
+    own = {
+        **_expiring(settings.retention_hours * _HOUR_MS),
+        "max.message.bytes": str(2 * SHIPPED_BYTES_MAX),
+        "message.timestamp.type": "LogAppendTime",
+        "segment.ms": str(SEGMENT_MS),  # Kafka frees only whole segments
+        **_durable(settings.replication_factor),
+    }
+    count, copies = settings.partition_count, settings.replication_factor
+    return TopicSpec(HISTORY, count, copies, own, _dispensable(HISTORY))
+
+
 def is_own(topic: str) -> bool:
     """Tell whether DWCP makes a topic of this name."""
     return topic.startswith((SERVICE_LOGS, TABLES)) or topic in _own_names()
@@ -172,7 +187,7 @@ def compaction_lag_ms(topic: str) -> int | None:
 @cache
 def _own_names() -> frozenset[str]:
     specs = (*topic_specs(TopicSettings()), *log_specs(1, 1), merged_spec(TopicSettings()))
-    return frozenset(spec.name for spec in specs)
+    return frozenset({HISTORY, *(spec.name for spec in specs)})
 
 
 def _durable(replication_factor: int) -> dict[str, str]:

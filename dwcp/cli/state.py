@@ -26,9 +26,11 @@ from dwcp.cli.output import (
     progress_console,
     reports_errors,
 )
+from dwcp.cli.state_undo import undo
 from dwcp.client.http import NodeAccess, get_json, get_lines, post_json
 from dwcp.client.writes import write_changes
 from schemas.errors import ConfigError, InvalidChangeError
+from schemas.past_times import past_time_ms
 from schemas.text.arguments import json_or_text
 from schemas.tokens import read_token
 
@@ -52,6 +54,8 @@ Examples:
   dwcp state watch --from start --where /host=h3
   dwcp state dump --type vm > vms.jsonl
   dwcp state dump --where /host=h3 --limit 100
+  dwcp state dump --prefix stock/ --at '10m ago'
+  dwcp state undo --prefix stock/ --to '10m ago'
   dwcp state put vm-17 '{"power": "on"}' --type vm
   dwcp state put host-3 '{"cpus": 64}' --ttl-s 30 --if-absent
   dwcp state patch vm-17 /power=off /cpu/mhz=512
@@ -63,6 +67,9 @@ Examples:
 )
 def state() -> None:
     """Read and write a region's state."""
+
+
+state.add_command(undo)
 
 
 @state.command()
@@ -145,6 +152,9 @@ def _filter_params(prefix: str, kind: str | None = None, **others: Any) -> dict[
     help="Begin after this id: the last of the previous page. It is no consistency token.",
 )
 @click.option(
+    "--at", metavar="TIME", help="As they were then, such as '10m ago' or 2027-01-02T15:04:05Z."
+)
+@click.option(
     "--complete",
     is_flag=True,
     help="For `state restore`: wait for all regions' writes, and include deleted entities.",
@@ -168,6 +178,10 @@ def dump(
 
     del as_json  # for @reports_errors
     params = _filter_params(prefix, kind, **filters)
+    if (at := filters.get("at")) is not None:
+        past_time_ms("--at", at, 0)
+        if complete or params.keys() & {"limit", "after"}:
+            raise click.UsageError("--at takes no --limit, --after or --complete: leave them out")
     if _looks_like_token(after := params.get("after", "")):  # an id may, so it is not refused
         read = shell_command("dwcp", "state", "get", "ENTITY", "--after", after)
         progress_console.print(

@@ -7,14 +7,16 @@ from typing import Any
 
 from dwcp.client.http import NodeAccess, connected
 from dwcp.client.shared import Request
+from schemas.levels import STATE_HISTORY
 from streams.state.tables.formats import exact_json
 
 
 async def dump_lines(
     url: str, params: Mapping[str, Any], access: NodeAccess
 ) -> AsyncGenerator[dict[str, Any], None]:
-    """Yield the lines of `GET /state`, whose numbers keep their digits; raises `NodeError`."""
-    request = Request("/state", params=params, parse_line=exact_json.load)
+    """Yield the lines of a list, whose numbers keep their digits; raises `NodeError`."""
+    path, level = ("/past", STATE_HISTORY.level) if "at" in params else ("/state", 0)
+    request = Request(path, params=params, parse_line=exact_json.load, level=level)
     async with (
         connected(url, request.path, access) as node,
         contextlib.aclosing(node.lines(request)) as lines,

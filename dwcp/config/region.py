@@ -142,6 +142,12 @@ class StateConfig(Section):
         description="how long the state topics keep a change that a snapshot holds; a peer that is "
         "away for longer takes a state transfer",
     )
+    history_hours: int = Field(
+        24,
+        ge=0,
+        description="how far back `state dump --at` and `state undo` reach, up to half of "
+        "`retention_hours`; 0 keeps no history",
+    )
     merges: dict[str, str] = Field(
         {}, description="merge function (module:function) for concurrent fields, by entity type"
     )

@@ -9,7 +9,7 @@ from streams import topics
 
 _TOPIC_PATTERN: Final = re.compile(r"\**+(?:(?:[\w.?-]|\[!?[\w.-]++\])\**+){0,249}", re.ASCII)
 _QUOTES: Final = "\"'`\u2018\u2019\u201c\u201d\u201e"
-_STATE_TOPICS: Final = (topics.STATE, topics.REPLICA, topics.SNAPSHOTS)
+_STATE_TOPICS: Final = (topics.STATE, topics.REPLICA, topics.SNAPSHOTS, topics.HISTORY)
 
 NOT_A_REGEX: Final = "this matches only names that begin with a dot: write * for any characters"
 

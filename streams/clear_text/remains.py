@@ -67,7 +67,7 @@ def _entity_ids(topic: str, key: bytes, value: bytes) -> Iterator[str]:
     elif topic == topics.DEADLETTER:
         _, letter = decode_event(value)
         yield from subjects_in(topics.STATE, letter.get("key") or b"", letter.get("value") or b"")
-    elif topic == topics.SNAPSHOTS:
+    elif topic in (topics.SNAPSHOTS, topics.HISTORY):
         chunk = decode_event(value)[1]
         yield from (name for plain in chunk.get("plain", ()) for name in plain["entity_ids"])
         yield from (record["entity_id"] for record in chunk.get("entities", ()))
@@ -133,6 +133,7 @@ OWN_TOPICS: Final[Mapping[str, Callable[[str, bytes, bytes], bool]]] = {
     topics.REPLICA: _in_changes,
     topics.DEADLETTER: _in_dead_letter,
     topics.SNAPSHOTS: _in_snapshot,
+    topics.HISTORY: _in_snapshot,
     topics.LOG: partial(_in_consensus, topics.LOG),
     topics.LOG_SNAPSHOTS: partial(_in_consensus, topics.LOG_SNAPSHOTS),
 }

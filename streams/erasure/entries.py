@@ -201,6 +201,12 @@ class Entry(_Value):
         """Whether some region has seen it finished, among the regions of that time."""
         return any(report.finished_ms for report in self.reports.values())
 
+    def was_finished_by(self, time_ms: int) -> bool:
+        """Tell whether every stale write, and all that removed those, is from before a time."""
+        reports = self.reports.values()
+        times_ms = (max(report.finished_ms, report.cut_ms, report.late_ms) for report in reports)
+        return self.was_finished and max(times_ms) < time_ms
+
     def report(self, region: str) -> Report:
         """Return a region's report, which is empty until one is known."""
         return self.reports.get(region, _NO_REPORT)

@@ -26,6 +26,7 @@ _OWN_TOPICS: Final = (
     topics.LOG,
     topics.LOG_SNAPSHOTS,
     topics.MERGED,
+    topics.HISTORY,
 )
 
 
@@ -44,7 +45,10 @@ def node_access(region: str, group_id: str = "") -> list[Access]:
 
 def retention_access() -> list[Access]:
     """Return what a node needs to delete old changes in place of Kafka. It starts without."""
-    return [Access("topic", name, ("DELETE", "ALTER_CONFIGS")) for name in topics.APPLIED]
+    return [
+        *(Access("topic", name, ("DELETE", "ALTER_CONFIGS")) for name in topics.APPLIED),
+        Access("topic", topics.HISTORY, ("DELETE",)),
+    ]
 
 
 def merged_grant(client: Mapping[str, Any]) -> str:

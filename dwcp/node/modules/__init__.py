@@ -72,6 +72,7 @@ def _with_state_and_links(node: Node, mirror: Mirror) -> list[Module]:
     from dwcp.node.modules.consensus import ConsensusModule
     from dwcp.node.modules.dead_letters import DeadLettersModule
     from dwcp.node.modules.erasure import ErasureModule
+    from dwcp.node.modules.history import HistoryModule
     from dwcp.node.modules.links import LinksModule
     from dwcp.node.modules.move import MoveModule
     from dwcp.node.modules.services import ServicesModule
@@ -108,8 +109,10 @@ def _with_state_and_links(node: Node, mirror: Mirror) -> list[Module]:
 
         placement = PlacementModule(node, state, links)
     services = ServicesModule(node, state, links.exchange, consensus.keys, running_mirror)
+    history = HistoryModule(node, state, links.exchange, tables.tables, erasures)
+    writers = (tables.settle_erasures, history.undoer.settle)
     erasure = ErasureModule(
-        node, state, links.exchange, services, consensus.keys, mirror, tables, erasures
+        node, state, links.exchange, services, consensus.keys, mirror, writers, erasures
     )
     # What links carry stops after they do, and the mirror hands over before state does.
     modules = (
@@ -122,6 +125,7 @@ def _with_state_and_links(node: Node, mirror: Mirror) -> list[Module]:
         forecast,
         services,
         erasure,
+        history,
         TableDropsModule(node, tables.tables, links.exchange, services),
         DeadLettersModule(node, tables.tables, services),
         mirroring,

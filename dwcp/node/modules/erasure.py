@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from http import HTTPStatus
 
@@ -10,7 +10,6 @@ from connectors.supervisor import supervised
 from dwcp.node.module import Module, Node, Server
 from dwcp.node.modules.services import ServicesModule
 from dwcp.node.modules.state import StateModule
-from dwcp.node.modules.tables import TablesModule
 from schemas.errors import NodeError
 from streams.clear_text.io.search import RemainsSearch
 from streams.consensus.io.region_keys import RegionKeys
@@ -37,6 +36,8 @@ class ErasureModule(Module):
     """It has no switch: a region has to confirm an erasure whichever modules are on.
 
     So it takes the `mirror` even while that is off, whose rules name the topics to search.
+
+    Each of `writers` returns once it can append no old data of an erased subject to a partition.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917 - one for each kind of store
@@ -47,11 +48,11 @@ class ErasureModule(Module):
         services: ServicesModule,
         region_keys: RegionKeys,
         mirror: Mirror,
-        tables: TablesModule,
+        writers: Sequence[Callable[[int], Awaitable[None]]],
         ledger: Ledger,
     ) -> None:
         self.ledger = ledger
-        self._tables = tables
+        self._writers = writers
         self._node = node
         self._state = state
         self._exchange = exchange
@@ -77,7 +78,7 @@ class ErasureModule(Module):
             partial(members, server.app),
             state.producer.end_chains,
             partial(self._applied, server.forwarder),
-            self._tables.settle_erasures,
+            self._settle_writers,
         )
         keep_s = (config.state.retention_hours + SEGMENT_HOURS) * 3_600
         self._eraser = eraser = Eraser(self.ledger, regions, stores, queries, keep_s)
@@ -100,6 +101,10 @@ class ErasureModule(Module):
     def problems(self) -> Iterator[Problem]:
         """See `Module`."""
         return self._eraser.problems() if self._eraser else iter(())
+
+    async def _settle_writers(self, partition: int) -> None:
+        for settle in self._writers:
+            await settle(partition)
 
     def _others(self, regions: Regions) -> list[str]:
         return sorted(regions.counted() - {regions.own})

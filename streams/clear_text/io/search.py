@@ -23,11 +23,12 @@ from streams.links.query_kind import QueryKind, Reveals
 from streams.mirror.mirror import Mirror
 from streams.security.gate import is_merged
 from streams.settings_topic import load_settings
-from streams.state.snapshots.format import MERGED_KEY, MergedNote
+from streams.state.history import checkpoints
+from streams.state.snapshots.format import MERGED_KEY, MergedNote, origin_key
 from streams.state.tables.formats import Shape
 from streams.state.tables.io import catalog
 from streams.state.tables.shapes import Part, UsedShape
-from streams.topics import MERGED, SNAPSHOTS, table_of
+from streams.topics import HISTORY, MERGED, SNAPSHOTS, table_of
 
 QUERY: Final = QueryKind("remains-by-hash", Reveals.NOTHING_RESTRICTED)
 REPLY_S: Final = 10.0  # for another region's answer, after its time to search
@@ -130,18 +131,20 @@ class RemainsSearch:
         inputs = filter(wanted.is_in, self._mirror.marks.origins.tables.topics)
         rows = RowFinder({topic: await self._key_shapes(topic) for topic in [*inputs]})
         names = await self._topics(wanted, rows.key_shapes)
-        was_published = False
+        noted: set[str] = set()  # the optional topics that snapshots tell of
 
         def is_readable(topic: str, record: LogRecord) -> bool:
-            nonlocal was_published
-            was_published |= topic == SNAPSHOTS and _notes_publishing(record)
+            if topic == SNAPSHOTS and _notes_publishing(record):
+                noted.add(MERGED)
+            elif topic == SNAPSHOTS and record.key == origin_key(checkpoints.NOTE):
+                noted.add(HISTORY)
             return wanted.is_readable(topic, record, rows)
 
         readable, unsearched = await self._search_topics(names, is_readable, deadline)
-        if was_published and MERGED not in names:  # Kafka lists no topic that we may not see
-            hidden = await self._describe(MERGED)
+        for name in sorted(noted.difference(names)):  # Kafka lists no topic that we may not see
+            hidden = await self._describe(name)
             if isinstance(hidden, LogError):
-                unsearched.append(_unsearched(self._region, MERGED, str(hidden)))
+                unsearched.append(_unsearched(self._region, name, str(hidden)))
         unsearched += (_unsearched(self._region, t, _UNREAD_KEYS) for t in sorted(rows.unread))
         stored_keys, unsearched_keys = await self._search_keys(wanted, deadline)
         return dict(zip(_PARTS, (readable, unsearched, stored_keys, unsearched_keys), strict=True))
@@ -194,7 +197,8 @@ class RemainsSearch:
         prefixes = tuple(f"{region}." for region in self._mirror.regions)  # also of removed rules
         existing = sorted(await self._log.list_topics())
         others = (t for t in existing if t in mirrored or t.startswith(prefixes) or is_merged(t))
-        own = await self._log.inspect_topics([*OWN_TOPICS])  # a region may never have had state
+        usual = [name for name in OWN_TOPICS if name != HISTORY or name in existing]
+        own = await self._log.inspect_topics(usual)  # a region may never have had state
         outputs = (t for t in existing if table_of(t) and wanted.is_in(table_of(t)))
         # Unlike the list, this also has an input that the node may no longer read.
         described = await self._log.inspect_topics([*inputs]) if inputs else {}

@@ -175,7 +175,7 @@ class PartitionSweeper:
         for entity_id in entity_ids:
             stored = self._state.entities.get(entity_id)
             if stored is not None and (rest := without_retired(stored.unpacked())) is not None:
-                self._view.notify([self._state.replace(rest)])
+                self._replace(rest)
             await asyncio.sleep(0)
 
     async def _rescue_all(self, entity_ids: Sequence[str], due: Mapping[str, set[str]]) -> None:
@@ -253,7 +253,8 @@ class PartitionSweeper:
         """A base holds a whole document, and only a record of its origin would end it."""
         origins = {origin for origin, _ in stored.bases or ()}
         cut_off = {origin for origin in origins if self._is_cut_off(origin, stored.entity_id)}
-        self._state.drop_bases(stored, cut_off)
+        with self._owned.lineage.kept():
+            self._state.drop_bases(stored, cut_off)
 
     def _drop_private(self, stored: Entity, judge: Judge) -> None:
         """Drop stale writes in place if our delete would spread their id, or could not do it."""
@@ -275,7 +276,12 @@ class PartitionSweeper:
 
         if dropped or (unsent and self._own in stale_origins(entity, judge.age)):
             rest = without(entity, is_dropped, origins - cut_off)
-            self._view.notify([self._state.replace(rest)])
+            self._replace(rest)
+
+    def _replace(self, rest: Entity) -> None:
+        with self._owned.lineage.kept():
+            entity = self._state.replace(rest)
+        self._view.notify([entity])
 
     def _with_cut(self, entry: Entry, cut: int | None) -> Entry:
         return entry.join(entry.after(self._own, [Swept(self._number, cut, ())]), self._own)

@@ -129,6 +129,12 @@ def bucket_key(bucket: int, chunk: int) -> bytes:
     return f"bucket/{bucket}/{chunk}".encode()
 
 
+def bucket_in(key: bytes) -> int | None:
+    """Return the bucket of a chunk's record key; None for any other key."""
+    numbers = _BUCKET_KEY.fullmatch(key)
+    return int(numbers[1]) if numbers else None
+
+
 def take_dirty(state: PartitionState) -> list[int]:
     """Return every bucket that changed; they count as clean from now on."""
     taken = sorted(state.dirty)

@@ -23,15 +23,17 @@ class SnapshotPacing:
     Attributes:
         bucket_bytes: The size of each bucket when this node last wrote it.
         log_bytes: Bytes applied from the logs since the last snapshot.
+        saved_bytes: Those that this node has applied before it.
     """
 
     def __init__(self) -> None:
         self.bucket_bytes: dict[int, int] = {}
-        self.log_bytes = 0
+        self.log_bytes = self.saved_bytes = 0
         self._snapshot_s = 0.0
 
     def note_snapshot(self, now_s: float) -> None:
         """Start counting again."""
+        self.saved_bytes += self.log_bytes
         self.log_bytes, self._snapshot_s = 0, now_s
 
     def is_due(self, dirty_buckets: Iterable[int], now_s: float, max_delay_s: float) -> bool:

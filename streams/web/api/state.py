@@ -25,7 +25,8 @@ _AnyFlag = Annotated[
 ]  # true if any repeat is
 
 
-def _numbers(text: str) -> frozenset[int]:
+def partition_numbers(text: str) -> frozenset[int]:
+    """Read a list such as `0,3,7`."""
     try:
         return frozenset(map(int, text.split(",") if text else ()))
     except ValueError as error:
@@ -81,7 +82,9 @@ class FilterQuery(FreshQuery):
     type: str | None = None
     where: list[str] = Field(default_factory=list, max_length=16)
     """POINTER=VALUE, such as `/host=h3`; the value is JSON, or else text. All must hold"""
-    partitions: Internal[Annotated[frozenset[int], BeforeValidator(_numbers, str)]] = frozenset()
+    partitions: Internal[Annotated[frozenset[int], BeforeValidator(partition_numbers, str)]] = (
+        frozenset()
+    )
 
 
 class ListQuery(FilterQuery):

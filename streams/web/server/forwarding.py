@@ -336,8 +336,9 @@ class Forwarder:
         partitions: Iterable[int],
         *,
         on_begun: Callable[[], None] = lambda: None,
+        body: Mapping[str, Any] | None = None,
     ) -> AsyncGenerator[bytes, None]:
-        """Yield the lines that another node gives for some of its partitions.
+        """Yield the lines that another node gives for some of its partitions. A `body` is posted.
 
         Raises:
             NodeError: It cannot be reached, refuses, or ends its lines with an error.
@@ -346,9 +347,10 @@ class Forwarder:
         try:
             async with self._ask_node(
                 Addressee(url),
-                "GET",
+                "GET" if body is None else "POST",
                 call.url.path,
                 params=params,
+                json=body,
                 headers=WITH_END_MARKER,
             ) as answer:
                 if not answer.ok:

@@ -1,12 +1,20 @@
 """Answers that are one JSON object a line. They end when their request's credential does."""
 
+import asyncio
 import contextlib
 import json
 from collections.abc import AsyncGenerator, Callable, Mapping
 
 from aiohttp import web
 
-from connectors.json_lines import CONTENT_TYPE, END_HEADER, END_MARKER, PROGRESS_S, WITH_END_MARKER
+from connectors.json_lines import (
+    CONTENT_TYPE,
+    END_HEADER,
+    END_MARKER,
+    KEEP_ALIVE_S,
+    PROGRESS_S,
+    WITH_END_MARKER,
+)
 from schemas.errors import DwcpError
 from streams.web.api.fields import YES
 from streams.web.server.call import Call
@@ -102,6 +110,14 @@ async def send_lines(
     except DwcpError as error:
         await response.write(error_line(error.reason, str(error)))
     return response
+
+
+async def keep_alive(response: web.StreamResponse) -> None:
+    """Send empty lines, or the asking node would take a long scan for a dead node."""
+    with contextlib.suppress(ConnectionError, DwcpError):  # the list's own write meets it too
+        while True:
+            await asyncio.sleep(KEEP_ALIVE_S)
+            await response.write(b"\n")
 
 
 def end_marker(call: Call) -> bytes:

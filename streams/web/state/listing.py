@@ -10,8 +10,8 @@ from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 
 from aiohttp import web
 
-from connectors.json_lines import CHUNK_BYTES, KEEP_ALIVE_S
-from schemas.errors import DwcpError, NodeError, NotYetError, PartitionNotHeldError
+from connectors.json_lines import CHUNK_BYTES
+from schemas.errors import NodeError, NotYetError, PartitionNotHeldError
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import PartitionState
 from streams.state.queries.filters import Filter
@@ -26,7 +26,7 @@ from streams.state.reads.documents import (
 from streams.web.api.state import ListQuery
 from streams.web.server.call import Call
 from streams.web.server.forwarding import FILTERED, MET, OwnerAwayError
-from streams.web.server.lines import begin_lines, end_marker, error_line
+from streams.web.server.lines import begin_lines, end_marker, error_line, keep_alive
 from streams.web.state.reading import CHECK_PREFIX, Holders, RegionReader
 
 _Lines = AsyncGenerator[bytes, None]
@@ -59,7 +59,7 @@ class Listing:
         async with contextlib.AsyncExitStack() as stack:
             may_scan = bool(self._filter.where) or self._after is not None
             if may_scan and self._call.is_forwarded:
-                stack.callback(asyncio.ensure_future(_keep_alive(response)).cancel)
+                stack.callback(asyncio.ensure_future(keep_alive(response)).cancel)
             sources = [self._own_lines(states, self._after)]
             sources += map(self._lines_of_owners, elsewhere.values())
             rest = await self._write(self._joined(sources, stack), response)
@@ -168,14 +168,6 @@ class Listing:
         """A scan without matches would not notice that its client left."""
         if self._call.has_left:
             raise ConnectionResetError("the client has left")
-
-
-async def _keep_alive(response: web.StreamResponse) -> None:
-    """Send empty lines, or the asking node would take a long scan for a dead node."""
-    with contextlib.suppress(ConnectionError, DwcpError):  # the list's own write meets it too
-        while True:
-            await asyncio.sleep(KEEP_ALIVE_S)
-            await response.write(b"\n")
 
 
 async def _chained(sources: Sequence[_Lines]) -> _Lines:

@@ -43,6 +43,8 @@ COMMANDS = [
     ("state concurrent vm /owner=1", 0, "stored"),
     ("state get vm", 0, "owner"),
     ("state dump", 0, "vm"),
+    ("state dump --at '0s ago'", 0, "vm"),
+    ("state undo --prefix none/ --to '1s ago' --yes", 0, "undo"),
     ("state dump --complete", 0, "vm"),
     ("state restore north.jsonl --config {config} --url {east}", 3, ""),
     ("federation sync vm", 0, "west"),

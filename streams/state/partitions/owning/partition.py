@@ -77,6 +77,7 @@ class OwnedPartition:
         has_settled: `settle` has succeeded, so all that earlier owners have appended is applied.
         last_records: The last record of each other region's log that is durable here.
         receipts: What became of the writes with an idempotency key.
+        lineage: Tells whether older snapshots and the logs still lead to the entities.
         log_writer: Appends the owner's changes and time marks to our log.
         replicas: Appends other regions' records to the replica topic.
         amender: Reviews our log's changes, and appends their amendments.
@@ -110,6 +111,7 @@ class OwnedPartition:
         self._core = core = PartitionCore(context, state, lifecycle, snapshots, writer)
         self.last_records = snapshots.last_records
         self.receipts = snapshots.receipts
+        self.lineage = snapshots.lineage
 
         self.replicas = ReplicaAppender(context, state, lifecycle, snapshots.last_records)
         self.amender = amender = Amender(context, state, lifecycle, snapshots)
@@ -383,6 +385,11 @@ class OwnedPartition:
     def has_unsaved_merges(self) -> bool:
         """Whether state from a peer is neither in the snapshot nor in the logs."""
         return self._snapshots.has_unsaved_merges
+
+    @property
+    def applied_bytes(self) -> int:
+        """The size of the records that this owner has applied."""
+        return self._snapshots.applied_bytes
 
     @property
     def has_pieces(self) -> bool:

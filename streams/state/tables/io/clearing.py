@@ -140,7 +140,8 @@ class Clearing:
         for entity in entities:
             entity_id, version = entity.entity_id, entity.version
             if version and self._regions.would_spread(version.region, entity_id):
-                emptied = owned.state.replace(Entity(entity_id, entity.bucket))
+                with owned.lineage.kept():
+                    emptied = owned.state.replace(Entity(entity_id, entity.bucket))
                 self._context.manager.view.notify([emptied])
                 continue
             row = Row(entity_id, DROPPED_TYPE, None)

@@ -33,6 +33,19 @@ GET /watch?from=start:
   shows: [entity]
   read_s: 0.5
   is_brief: true
+GET /past?at=2s%20ago:
+  parameters: {prefix: vm, type: pod, where: /host=h1}
+  options: {Dwcp-End-Marker: "true"}
+  shows: [entity]
+GET /past/spans:
+POST /undo:
+  before:
+    - wait_s: 3
+    - POST /state: {entity: bad-$n, document: {}}
+  body: {prefix: bad-, to: 2s ago}
+  parameters: {dry_run: true}
+  shows: [action]
+  is_brief: true
 GET /ownership:
 GET /detours:
 GET /federation/metrics:
