@@ -8,6 +8,7 @@ from schemas.errors import InvalidChangeError
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
+_LAST_MS: Final = 253_402_300_799_999  # of the year 9999, after which no time can be shown
 _UNITS_MS: Final = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _AMOUNT: Final = r"(\d{1,6}) ?(s(?:ec(?:ond)?s?)?|m(?:in(?:ute)?s?)?|h(?:ours?)?|d(?:ays?)?) ?"
 _AGO: Final = re.compile(rf"(?:{_AMOUNT}){{1,4}}ago", re.ASCII)
@@ -27,7 +28,7 @@ def past_time_ms(field: str, text: str, now_ms: int) -> int:
     words = " ".join(text.split())
     if _AGO.fullmatch(words.lower()):
         amounts = re.findall(_AMOUNT, words.lower())
-        return now_ms - sum(int(count) * _UNITS_MS[unit[0]] for count, unit in amounts)
+        return max(0, now_ms - sum(int(count) * _UNITS_MS[unit[0]] for count, unit in amounts))
     if (parts := _DATED.fullmatch(words.upper())) is None:
         raise InvalidChangeError(field, text, _FORMS)
     if not parts["zone"]:
@@ -37,7 +38,7 @@ def past_time_ms(field: str, text: str, now_ms: int) -> int:
         time = datetime.fromisoformat(parts["local"] + parts["zone"].replace("UTC", "Z"))
     except ValueError as error:
         raise InvalidChangeError(field, text, f"there is no such time: {error}") from error
-    return (time - _EPOCH) // _MILLISECOND
+    return min(max(0, (time - _EPOCH) // _MILLISECOND), _LAST_MS)
 
 
 def time_text(time_ms: int) -> str:

@@ -28,8 +28,12 @@ class Lineage:
     def name(self) -> str:
         """That of the present entities."""
         if self._merges != self._state.merges:
-            self._name, self._merges = _new_name(), self._state.merges
+            self.end()
         return self._name
+
+    def end(self) -> None:
+        """Begin another."""
+        self._name, self._merges = _new_name(), self._state.merges
 
     @contextlib.contextmanager
     def kept(self) -> Iterator[None]:

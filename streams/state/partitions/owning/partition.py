@@ -200,7 +200,8 @@ class OwnedPartition:
             state.announce(entity, was_visible=True)
         self._lifecycle.enter(Phase.ACTIVE)
         # A snapshot's buckets may all be newer than its manifest. Then the vector follows them.
-        state.reach(state.floor(self._region))
+        if state.reach(state.floor(self._region)):  # beyond the logs, so by a state transfer
+            self.lineage.end()
         state.set_resident(self._context.view.store.resident)  # residency may have changed
 
     async def close(self) -> None:
