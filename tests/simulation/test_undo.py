@@ -17,7 +17,7 @@ from schemas.levels import LOWEST_LEVEL
 from schemas.past_times import time_text
 from streams.state.history import checkpoints
 from streams.state.history.io import keeper, undoer
-from streams.state.history.io.history import History
+from streams.state.history.io.history import StateHistory
 from streams.state.partitions.appending.log_writer import OwnLogWriter
 from streams.topics import HISTORY, REPLICA, STATE
 from tests.harness.cli import typed
@@ -44,7 +44,7 @@ async def started(*names, node_count=1, **settings):
 @contextlib.contextmanager
 def after_the_plan(step):
     """Confirm the plan, and take a step just before its first partition is undone."""
-    done, rebuild, outside = [], History.rebuild, contextvars.copy_context()
+    done, rebuild, outside = [], StateHistory.rebuild, contextvars.copy_context()
 
     def confirm(*_):
         done.append(False)
@@ -60,7 +60,7 @@ def after_the_plan(step):
     with (
         patch.object(terminal, "is_at_terminal", return_value=True),
         patch.object(terminal, "confirm", confirm),
-        patch.object(History, "rebuild", rebuild_later),
+        patch.object(StateHistory, "rebuild", rebuild_later),
     ):
         yield
     assert done == [True]

@@ -4,7 +4,7 @@ import pytest
 
 from schemas.errors import InvalidChangeError
 from schemas.past_times import past_time_ms, time_text
-from streams.state.history.checkpoints import Checkpoint, Checkpoints, Schedule
+from streams.state.history.checkpoints import Checkpoints, KeptCheckpoint, Schedule
 
 HOUR_MS = 3_600_000
 NOON_MS = 1_798_891_200_000
@@ -58,7 +58,7 @@ def test_checkpoints_cover_the_history_and_take_little_disk(retention_hours, hou
             note = Checkpoints.decode(stored.encode().decode())
             note = note._replace(log_bytes=note.log_bytes + hourly_bytes)
             if note.is_due(schedule, partition, now_ms):
-                written = Checkpoint("", now_ms, hour, hour + 1, SIZE_BYTES, {})
+                written = KeptCheckpoint("", now_ms, hour, hour + 1, SIZE_BYTES, {})
                 note = note._replace(kept=(*note.kept, written), log_bytes=0)
             note = notes[partition] = note.needed_from(beginning_ms)
             oldest = note.last_by(max(beginning_ms, NOON_MS))

@@ -11,7 +11,7 @@ from streams.erasure.scrubbing import stale_origins
 from streams.state.crdt.entity import Entity
 from streams.state.gossip.exchange import Exchange
 from streams.state.history.checkpoints import Schedule
-from streams.state.history.io.history import History
+from streams.state.history.io.history import StateHistory
 from streams.state.history.io.keeper import Keeper
 from streams.state.history.io.undoer import Undoer
 from streams.state.tables.io.tables import Tables
@@ -32,7 +32,7 @@ class HistoryModule(Module):
         self._state = state
         self._tables = tables
         self._ledger = ledger
-        self._history = History(state.partitions, self._is_removed)
+        self._history = StateHistory(state.partitions, self._is_removed)
         self._regions = regions = Regions(node.membership, exchange.router)
         self.undoer = Undoer(
             state.partitions, self._history, lambda: state.producer, regions.would_spread

@@ -26,9 +26,9 @@ These invariants keep the past true:
 
 1. A checkpoint serves only times from its end on. Otherwise it holds later writes. `Keeper`
 2. It serves only while the partition has its *lineage*, which ends when entities change in a way
-   that no log holds. Otherwise a replay lacks what a state transfer brought. `Lineage`
+   that no log holds. Otherwise a replay lacks what a state transfer brought. `SnapshotLineage`
 3. A time is served only once every region's log has arrived up to it. Otherwise a write from before
    it is missing, and an undo would remove that. `spans`
 4. What was erased or dropped since is left out, and an erasure waits for an undo's append.
-   Otherwise that append counts as a new write of the subject. `History`, `Undoer`
+   Otherwise that append counts as a new write of the subject. `StateHistory`, `Undoer`
 """

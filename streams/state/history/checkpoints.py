@@ -22,7 +22,7 @@ INTERVAL_MS_MIN: Final = HOUR_MS
 TURNS: Final = 4
 
 
-class Checkpoint(NamedTuple):
+class KeptCheckpoint(NamedTuple):
     """A whole snapshot in `dwcp.history`.
 
     Attributes:
@@ -69,7 +69,7 @@ class Checkpoints(NamedTuple):
 
     lineage: str = ""
     topic_id: str = ""
-    kept: tuple[Checkpoint, ...] = ()
+    kept: tuple[KeptCheckpoint, ...] = ()
     log_bytes: int = 0
 
     def encode(self) -> bytes:
@@ -82,7 +82,7 @@ class Checkpoints(NamedTuple):
         if not text:
             return cls()
         note = json.loads(text)
-        kept = (Checkpoint(*map(fields.get, Checkpoint._fields)) for fields in note["kept"])
+        kept = (KeptCheckpoint(*map(fields.get, KeptCheckpoint._fields)) for fields in note["kept"])
         return cls(note["lineage"], note["topic_id"], tuple(kept), note["log_bytes"])
 
     def usable(
@@ -99,7 +99,7 @@ class Checkpoints(NamedTuple):
         )
         return self._replace(kept=tuple(kept))
 
-    def last_by(self, time_ms: int) -> Checkpoint | None:
+    def last_by(self, time_ms: int) -> KeptCheckpoint | None:
         """Return the one from which to rebuild a time, if any."""
         return next((c for c in reversed(self.kept) if c.time_ms <= time_ms), None)
 

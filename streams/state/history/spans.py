@@ -15,7 +15,7 @@ _BEGINNINGS: Final = (
 )
 
 
-class Span(TypedDict):
+class ServedSpan(TypedDict):
     """The times that a partition can serve, in Unix milliseconds."""
 
     partition: int
@@ -29,7 +29,7 @@ class Span(TypedDict):
     """The regions that are silent, or whose last record is not recent"""
 
 
-def check_reach(spans: Sequence[Span], field: str, given: str, time_ms: int) -> None:
+def check_reach(spans: Sequence[ServedSpan], field: str, given: str, time_ms: int) -> None:
     """Raise a `DwcpError` unless a time lies between the history's beginning and now."""
     if (now_ms := max(span["now_ms"] for span in spans)) < time_ms:
         raise InvalidChangeError(field, given, f"give a past time: it is {time_text(now_ms)} now")
@@ -45,7 +45,7 @@ def check_reach(spans: Sequence[Span], field: str, given: str, time_ms: int) -> 
         raise InvalidChangeError(field, given, remedy)
 
 
-def unheard_error(spans: Sequence[Span], time_ms: int) -> DwcpError | None:
+def unheard_error(spans: Sequence[ServedSpan], time_ms: int) -> DwcpError | None:
     """Return why writes from up to a time may be missing, if they may."""
     heard = [(ms, region) for span in spans for region, ms in span["heard_ms"].items()]
     heard_ms, region = min(heard)
@@ -58,7 +58,7 @@ def unheard_error(spans: Sequence[Span], time_ms: int) -> DwcpError | None:
     )
 
 
-def behind_error(spans: Sequence[Span], planned_ms: int) -> DwcpError | None:
+def behind_error(spans: Sequence[ServedSpan], planned_ms: int) -> DwcpError | None:
     """Return why an undo could miss some region's bad writes, if it could."""
     behind = {region for span in spans for region in span["behind"]}
     behind |= {r for span in spans for r, ms in span["heard_ms"].items() if ms <= planned_ms}

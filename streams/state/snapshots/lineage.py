@@ -12,7 +12,7 @@ HEADER: Final = "dwcp-lineage"  # of the manifest
 _FIRST: Final = "first"
 
 
-class Lineage:
+class SnapshotLineage:
     """Older snapshots of the same lineage and a replay give the present entities; others do not.
 
     It ends with a state transfer, a refill or a repair. It also ends with a manifest that lacks it:

@@ -15,11 +15,11 @@ from schemas.errors import DwcpError, InvalidChangeError, PartitionNotHeldError
 from schemas.levels import STATE_HISTORY
 from schemas.past_times import past_time_ms, time_text
 from streams.settings_keys import SettingPrefix
-from streams.state.history.io.history import History
+from streams.state.history.io.history import StateHistory
 from streams.state.history.io.undoer import Undoer, UndoPlan
 from streams.state.history.spans import (
     BEHIND_S_MAX,
-    Span,
+    ServedSpan,
     behind_error,
     check_reach,
     unheard_error,
@@ -42,7 +42,7 @@ class HistoryRoutes:
     """The routes of one node."""
 
     def __init__(
-        self, manager: PartitionManager, history: History, undoer: Undoer, forwarder: Forwarder
+        self, manager: PartitionManager, history: StateHistory, undoer: Undoer, forwarder: Forwarder
     ) -> None:
         self._manager = manager
         self._history = history
@@ -93,7 +93,9 @@ class HistoryRoutes:
         await self._wait(spans, partial(behind_error, planned_ms=plan.planned_ms))
         return await _send(call, self._lead_undo(call, plan, is_resumed=is_resumed))
 
-    async def _plan(self, asked: api.UndoRequest, spans: Sequence[Span]) -> tuple[UndoPlan, bool]:
+    async def _plan(
+        self, asked: api.UndoRequest, spans: Sequence[ServedSpan]
+    ) -> tuple[UndoPlan, bool]:
         """Return the plan, and whether it is that of an interrupted undo."""
         now_ms = _now_ms(spans)
         if asked.planned is not None:
@@ -159,11 +161,11 @@ class HistoryRoutes:
                 async for line in source:
                     yield line
 
-    async def _spans(self) -> list[Span]:
+    async def _spans(self) -> list[ServedSpan]:
         await self._manager.context.require_level(STATE_HISTORY)
         return await self._forwarder.read(None, self._ask_for_spans)
 
-    async def _ask_for_spans(self) -> list[Span]:
+    async def _ask_for_spans(self) -> list[ServedSpan]:
         answers, _ = await self._forwarder.survey(api.SHOW_SPANS)
         spans = [*await self._history.spans(), *(s for found in answers for s in found["spans"])]
         for number in set(range(self._partition_count)) - {span["partition"] for span in spans}:
@@ -171,7 +173,7 @@ class HistoryRoutes:
         return spans
 
     async def _wait(
-        self, spans: list[Span], error_of: Callable[[list[Span]], DwcpError | None]
+        self, spans: list[ServedSpan], error_of: Callable[[list[ServedSpan]], DwcpError | None]
     ) -> None:
         for _ in range(int(BEHIND_S_MAX / LOOK_S)):
             if error_of(spans) is None:
@@ -208,7 +210,7 @@ def _plan_at(asked: api.UndoRequest, planned_ms: int) -> UndoPlan:
     return UndoPlan(asked.prefix, past_time_ms("to", asked.to, planned_ms), planned_ms)
 
 
-def _now_ms(spans: Sequence[Span]) -> int:
+def _now_ms(spans: Sequence[ServedSpan]) -> int:
     return max(span["now_ms"] for span in spans)
 
 

@@ -2,6 +2,7 @@
 
 from functools import lru_cache
 
+from schemas.state_records import MARK
 from streams import topics
 from streams.consensus.group import entry_of
 from tests.harness.operations.examples import Request
@@ -12,7 +13,7 @@ _IGNORED_TOPICS = (topics.AUDIT, topics.LINKS, topics.FORECASTS)  # the last two
 _entry_of = lru_cache(4_096)(entry_of)
 
 
-async def snapshot(stage):
+async def snapshot(stage, *, ignores_marks=False):
     """Return all that a request might change, by name, once background work has had its turn."""
     await pause_s(_SETTLE_S)
     state = {
@@ -26,6 +27,11 @@ async def snapshot(stage):
         for topic in {*cluster.topics()}.difference(_IGNORED_TOPICS):
             settings = dict(cluster.describe(topic).settings)
             state[f"{topic} in {region}"] = cluster.offsets(topic), settings
+        if ignores_marks:
+            del state[f"{topics.SNAPSHOTS} in {region}"]
+            for topic in topics.APPLIED:
+                changes = [record for record in region.stored(topic) if record.value != MARK]
+                state[f"{topic} in {region}"] = len(changes)
         if topics.LOG in cluster.topics():
             state[f"{topics.LOG} in {region}"] = _command_count(region)
         for group, offsets in cluster.group_offsets.items():
@@ -44,9 +50,9 @@ async def snapshot(stage):
 async def effects_of(stage, example, requests):
     """Send requests where their example would work; return the answers, and what has changed."""
     await stage.prepare(example)
-    before = await snapshot(stage)
+    before = await snapshot(stage, ignores_marks=example.waits_for_marks)
     answers = [await stage.send(request, example.read_s) for request in requests]
-    after = await snapshot(stage)
+    after = await snapshot(stage, ignores_marks=example.waits_for_marks)
     changed = (name for name in before | after if before.get(name) != after.get(name))
     return answers, {*map(stage.generalized, changed)}
 

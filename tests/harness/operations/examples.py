@@ -101,6 +101,7 @@ class Example:
         shows: Keys at any depth of the answer whose values are recorded; with `?`, their presence.
         is_brief: It only adds a case to another example, so only what is optional is varied.
         changes_nothing: It is no read, but has no effect on this stage.
+        waits_for_marks: It takes long enough for nodes to write time marks and snapshots.
         read_s: When to stop waiting for the end of the answer.
     """
 
@@ -114,6 +115,7 @@ class Example:
     shows: list = field(default_factory=list)
     is_brief: bool = False
     changes_nothing: bool = False
+    waits_for_marks: bool = False
     read_s: float = 30
 
     @property

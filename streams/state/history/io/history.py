@@ -12,10 +12,10 @@ from schemas.past_times import time_text
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
 from streams.state.crdt.store import StateStore
-from streams.state.history.checkpoints import ID_HEADER, NOTE, Checkpoint, Checkpoints
+from streams.state.history.checkpoints import ID_HEADER, NOTE, Checkpoints, KeptCheckpoint
 from streams.state.history.io.keeper import kafka_now_ms, usable_checkpoints
 from streams.state.history.replay import Past
-from streams.state.history.spans import BEHIND_S_MAX, Span
+from streams.state.history.spans import BEHIND_S_MAX, ServedSpan
 from streams.state.partitions.owning.manager import PartitionManager
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.partitions.view import StateView
@@ -33,7 +33,7 @@ IsRemoved = Callable[[str, Entity | None, int], bool]
 """Given an id, its past entity and that time, tells whether an erasure or a drop has removed it."""
 
 
-class History:
+class StateHistory:
     """The history of one node, which serves one request at a time. Raises `DwcpError`."""
 
     def __init__(self, manager: PartitionManager, is_removed: IsRemoved) -> None:
@@ -49,7 +49,7 @@ class History:
             no_store, self._log, view.merges, view.opened, view.neighbour_vectors
         )
 
-    async def spans(self) -> list[Span]:
+    async def spans(self) -> list[ServedSpan]:
         """Return what our partitions can serve."""
         return [await self._span(owned) for owned in self._manager.active.values()]
 
@@ -97,7 +97,7 @@ class History:
             return None
         return entity_json(entity, self._past_view)
 
-    async def _span(self, owned: OwnedPartition) -> Span:
+    async def _span(self, owned: OwnedPartition) -> ServedSpan:
         number, view = owned.number, self._view
         times_ms = (checkpoint.time_ms for checkpoint in (await self._checkpoints(owned)).kept)
         ages_s = {region: view.staleness.age_s(number, region) for region in view.members}
@@ -128,7 +128,7 @@ class History:
             self._turn.release()
 
     async def _load(
-        self, state: PartitionState, checkpoint: Checkpoint, buckets: Container[int]
+        self, state: PartitionState, checkpoint: KeptCheckpoint, buckets: Container[int]
     ) -> None:
         reader, name = SnapshotReader(state), (ID_HEADER, checkpoint.id.encode())
         records = self._bulk.records(HISTORY, state.partition, checkpoint.start, checkpoint.end)
@@ -141,7 +141,7 @@ class History:
             raise _lost(state.partition, checkpoint.time_ms)
         await self._in_slices(reader.steps())
 
-    async def _replay(self, past: Past, checkpoint: Checkpoint, ends: dict[str, int]) -> None:
+    async def _replay(self, past: Past, checkpoint: KeptCheckpoint, ends: dict[str, int]) -> None:
         """Read both logs to their ends, because a write of any time may stand last."""
         for topic in (STATE, REPLICA):
             start = checkpoint.replayed_from[topic]

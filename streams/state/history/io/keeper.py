@@ -23,7 +23,7 @@ from schemas.errors import (
 from schemas.levels import STATE_HISTORY
 from streams.state.crdt.entity_records import Steps
 from streams.state.crdt.partition import BUCKET_COUNT
-from streams.state.history.checkpoints import ID_HEADER, NOTE, Checkpoint, Checkpoints, Schedule
+from streams.state.history.checkpoints import ID_HEADER, NOTE, Checkpoints, KeptCheckpoint, Schedule
 from streams.state.partitions.owning.manager import PartitionManager
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.format import (
@@ -118,7 +118,7 @@ class Keeper:
         if start < note.kept[0].start:
             await self._log.delete_records(HISTORY, owned.number, note.kept[0].start)
 
-    async def _write(self, owned: OwnedPartition) -> Checkpoint:
+    async def _write(self, owned: OwnedPartition) -> KeptCheckpoint:
         """Write all buckets. As in any snapshot, they may be newer than its manifest."""
         region, name = self._context.view.region, os.urandom(8).hex()
         floor, replica_offset = owned.state.floor(region), owned.positions[REPLICA]
@@ -133,7 +133,7 @@ class Keeper:
         log.info("checkpoint.written", partition=owned.number, size_bytes=size_bytes)
         replayed_from = {STATE: floor.get(region, 0), REPLICA: replica_offset}
         time_ms = await self._now_ms(owned)
-        return Checkpoint(name, time_ms, offsets[0], offsets[-1] + 1, size_bytes, replayed_from)
+        return KeptCheckpoint(name, time_ms, offsets[0], offsets[-1] + 1, size_bytes, replayed_from)
 
     async def _portions(
         self, owned: OwnedPartition, manifest: NewRecord

@@ -15,7 +15,7 @@ from schemas.event_times import TIMED
 from streams.state.admin.dump_matching import has_ciphertext
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.reading_cost import cost_bytes
-from streams.state.history.io.history import History
+from streams.state.history.io.history import StateHistory
 from streams.state.history.replay import Past
 from streams.state.history.undoing import DIFFERS, EntityContent, UndoAction, Undoing, UndoStep
 from streams.state.partitions.owning.manager import PartitionManager
@@ -54,7 +54,7 @@ class Undoer:
     def __init__(
         self,
         manager: PartitionManager,
-        history: History,
+        history: StateHistory,
         producer: Callable[[], StateProducer],
         would_spread: WouldSpread,
     ) -> None:

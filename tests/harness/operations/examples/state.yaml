@@ -45,6 +45,7 @@ POST /undo:
   body: {prefix: bad-, to: 2s ago}
   parameters: {dry_run: true}
   shows: [action]
+  waits_for_marks: true
   is_brief: true
 GET /ownership:
 GET /detours:
