@@ -27,6 +27,7 @@ from dwcp.demo.node import NodeProcess
 from schemas.past_times import time_text
 from streams.topics import HISTORY, MERGED, SNAPSHOTS
 from tests.harness.stock import StockKafka
+from tests.harness.waiting import pause_s
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -64,8 +65,8 @@ async def write(bootstrap, entities):
 
 async def reach(url, condition):
     async with asyncio.timeout(120):
-        while not condition(await get_json(url, "/status")):  # noqa: ASYNC110 - another process
-            await asyncio.sleep(0.1)
+        while not condition(await get_json(url, "/status")):
+            await pause_s(0.1)
 
 
 def is_published(status):
@@ -107,7 +108,7 @@ async def watched(region):
             read_ms = round((time.monotonic() - began_s) * 1_000)
             seen["longest_read_ms"] = max(seen["longest_read_ms"], read_ms)
             seen["peak_mib"] = max(seen["peak_mib"], process.memory_info().rss >> 20)
-            await asyncio.sleep(0.02)
+            await pause_s(0.02)
 
     async with Client([region.url]) as client, client.lock("leader", ttl_s=3) as lock:
         async with asyncio.TaskGroup() as tasks:
@@ -148,7 +149,7 @@ async def test_a_bad_deploy_is_undone_after_compaction_and_a_restart(tmp_path):
                 for _, value in await asyncio.to_thread(merged_records, east.broker.bootstrap)
             ):
                 await write(west.broker.bootstrap, (item(n, wall_ms()) for n in range(10, 40)))
-                await asyncio.sleep(3)  # that write closes the segments
+                await pause_s(3)  # that write closes the segments
         await asyncio.gather(*(region.stop_node() for region in regions))
         await asyncio.gather(*(region.start_nodes() for region in regions))
         for region in regions:
@@ -218,7 +219,7 @@ async def write_a_day(sites):
         count = HOURLY_WRITES if hour else ENTITY_COUNT
         entities = [item(number, hour) for number in dice.sample(range(ENTITY_COUNT), count)]
         await asyncio.gather(*(write(site.broker.bootstrap, entities) for site in sites))
-        await asyncio.sleep(began_s + HOUR_S - time.monotonic())
+        await pause_s(began_s + HOUR_S - time.monotonic())
     for site in sites:
         await reach(site.first.url, is_published)
 
@@ -245,8 +246,8 @@ async def test_the_history_costs_little_after_a_day_of_writes(tmp_path):
         # A node without checkpoints writes one of each partition, which is one snapshot.
         await plain.first.start(plain.config | {"state": {}})
         async with asyncio.timeout(60):
-            while plain.checkpoint_count() < PARTITION_COUNT:  # noqa: ASYNC110 - another process
-                await asyncio.sleep(0.5)
+            while plain.checkpoint_count() < PARTITION_COUNT:
+                await pause_s(0.5)
         snapshot_mib = plain.disk_mib(HISTORY)
 
     print(f"\n{HOURLY_WRITES:,} writes an hour; seconds with the history, and without:")

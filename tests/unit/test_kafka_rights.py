@@ -14,7 +14,7 @@ from streams.security.kafka_access import (
     producer_access,
     retention_access,
 )
-from streams.topics import TopicSettings, log_specs, merged_spec, topic_specs
+from streams.topics import HISTORY, TopicSettings, log_specs, merged_spec, topic_specs
 from tests.harness.acl_table import documented_access
 
 
@@ -22,7 +22,7 @@ def test_every_topic_of_a_region_is_in_the_list() -> None:
     listed = {one.name for one in node_access("eu-west") if one.kind == "topic"}
 
     specs = topic_specs(TopicSettings()) + log_specs(1, 1) + [merged_spec(TopicSettings())]
-    assert {spec.name for spec in specs} == listed - {"dwcp."}
+    assert {HISTORY, *(spec.name for spec in specs)} == listed - {"dwcp."}
 
 
 @pytest.mark.parametrize(
@@ -93,7 +93,7 @@ def test_delete_is_listed_only_for_trimming(flag: str, prefixes: list[str]) -> N
 
     assert "dwcp.wal." in [acl["name"] for acl in acls]
     deletable = [acl["name"] for acl in acls if "DELETE" in acl["operations"]]
-    assert deletable == ["dwcp.state", "dwcp.replica.state", *prefixes]
+    assert deletable == ["dwcp.state", "dwcp.replica.state", "dwcp.history", *prefixes]
 
 
 def test_a_region_that_only_trims_copies_may_save_their_stranded_entries() -> None:
