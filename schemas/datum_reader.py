@@ -49,7 +49,7 @@ class _Cursor:
     def __init__(self, payload: bytes) -> None:
         self.payload = payload
         self.position = 0
-        self.values_left = _SPARE_VALUES + _VALUES_PER_BYTE * len(payload)
+        self.values_left = values_max(len(payload))
 
     def count(self, values: int) -> None:
         self.values_left -= values
@@ -121,6 +121,11 @@ class DatumReader:
             return branch(cursor)
 
         return read
+
+
+def values_max(size_bytes: int) -> int:
+    """Return for how many fields and items a payload may stand."""
+    return _SPARE_VALUES + _VALUES_PER_BYTE * size_bytes
 
 
 def defined(type_: Type, definitions: Mapping[str, Type]) -> Type:

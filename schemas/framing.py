@@ -6,6 +6,7 @@ An id means something only to the Schema Registry of one region.
 """
 
 import enum
+import functools
 import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
@@ -81,7 +82,7 @@ def framings(data: bytes, headers: Headers = (), *, is_key: bool = False) -> lis
     There may be several. A header may be left over from the record that a producer read. An id of
     eight bytes begins like the id 0, and does not say which of Apicurio's two numbers it is.
     """
-    if schema := name_in_headers(headers, is_key=is_key):
+    if headers and (schema := name_in_headers(headers, is_key=is_key)):
         has_small_id = data.startswith(b"\0\0")
         return [Framing(schema, data), *(framings(data) if has_small_id else ())]
     if data.startswith(_GLUE_STARTS) and len(data) >= _GLUE_PREFIX_BYTES:
@@ -126,11 +127,16 @@ def indexes_in_headers(headers: Headers, *, is_key: bool = False) -> bytes:
 
 def _confluent_framing(data: bytes) -> Framing | None:
     if is_framed(data):
-        return Framing(SchemaName(IdKind.ID, str(schema_id_of(data))), data[PREFIX_BYTES:])
+        return Framing(_name_in(data[:PREFIX_BYTES]), data[PREFIX_BYTES:])
     if len(data) >= _GUID_PREFIX_BYTES and data[0] == 1:
         guid = str(UUID(bytes=data[1:_GUID_PREFIX_BYTES]))
         return Framing(SchemaName(IdKind.GUID, guid), data[_GUID_PREFIX_BYTES:])
     return None
+
+
+@functools.lru_cache(maxsize=1_024)
+def _name_in(prefix: bytes) -> SchemaName:
+    return SchemaName(IdKind.ID, str(schema_id_of(prefix)))
 
 
 def _number(big_endian: bytes) -> str:

@@ -17,13 +17,16 @@ typedef int64_t i64;
 
 /* `Kind` */
 enum { OTHER, NONE, BOOLEAN, INT, LONG, DOUBLE, STRING, BYTES, ENUM, ARRAY, MAP, UNION, RECORD };
+enum { WHOLE_RECORD = RECORD + 1, FIXED, CONVERTED };
 
 static inline PyObject *item(PyObject *tuple, i64 index) { return PyTuple_GetItem(tuple, index); }
 static inline long kind_of(PyObject *node) { return PyLong_AsLong(item(node, 0)); }
 
-/* Errors that fastavro will raise in its own words are dropped; a lack of memory is not. */
+/* Errors that Python will raise in its own words are dropped, but no lack of memory or signal. */
 static PyObject *give_up(void) {
-    if (PyErr_Occurred() && PyErr_ExceptionMatches(PyExc_MemoryError)) return NULL;
+    if (PyErr_Occurred() &&
+        (PyErr_ExceptionMatches(PyExc_MemoryError) || !PyErr_ExceptionMatches(PyExc_Exception)))
+        return NULL;
     PyErr_Clear();
     return Py_NewRef(Py_None);
 }
@@ -121,6 +124,18 @@ static PyObject *get(Input *in, PyObject *node) {
     case ARRAY:
     case MAP: return get_blocks(in, item(node, 1), kind);
     case UNION: return (node = get_member(in, item(node, 1))) ? get(in, node) : NULL;
+    case FIXED: {
+        if ((number = PyLong_AsLongLong(item(node, 1))) > in->end - in->at) return NULL;
+        in->at += number;
+        return PyBytes_FromStringAndSize((const char *)in->at - number, number);
+    }
+    case CONVERTED: {
+        PyObject *stored = get(in, item(node, 1));
+        PyObject *value = stored ? PyObject_CallFunctionObjArgs(item(node, 2), stored, NULL) : NULL;
+        Py_XDECREF(stored);
+        return value;
+    }
+    case WHOLE_RECORD:
     case RECORD: return get_record(in, item(node, 1));
     }
     return NULL;
@@ -254,6 +269,18 @@ static bool put(Output *out, PyObject *node, PyObject *datum) {
     case MAP: return put_map(out, item(node, 1), datum);
     case UNION: return put_union(out, node, datum);
     case RECORD: return put_record(out, item(node, 1), datum);
+    case WHOLE_RECORD:
+        return PyDict_CheckExact(datum) && PyDict_Size(datum) == PyTuple_Size(item(node, 1)) &&
+               put_record(out, item(node, 1), datum);
+    case FIXED:
+        return PyBytes_CheckExact(datum) && Py_SIZE(datum) == PyLong_AsSsize_t(item(node, 1)) &&
+               put_raw(out, PyBytes_AsString(datum), Py_SIZE(datum));
+    case CONVERTED: {
+        PyObject *stored = PyObject_CallFunctionObjArgs(item(node, 3), datum, NULL);
+        bool is_written = put(out, item(node, 1), stored);
+        Py_XDECREF(stored);
+        return is_written;
+    }
     }
     return false;
 }
@@ -465,7 +492,9 @@ static PyMethodDef functions[] = {
     {"is_plain_object", is_plain_object, METH_O, NULL},
     {"murmur2", murmur2, METH_O, NULL},
     {"read", (PyCFunction)(void (*)(void))read_datum, METH_FASTCALL, NULL},
+    {"read_usual", (PyCFunction)(void (*)(void))read_datum, METH_FASTCALL, NULL},
     {"write", (PyCFunction)(void (*)(void))write_datum, METH_FASTCALL, NULL},
+    {"write_usual", (PyCFunction)(void (*)(void))write_datum, METH_FASTCALL, NULL},
     {NULL, NULL, 0, NULL},
 };
 

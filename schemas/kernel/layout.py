@@ -25,6 +25,10 @@ class Kind(enum.IntEnum):
     MAP = 10  # the values' node
     UNION = 11  # the branches' nodes; the branch of each Python type, or -1
     RECORD = 12  # (name, node) of each field, then its default if it has one
+    # Only for users' schemas: see `streams.state.tables.formats.avro_layout`.
+    WHOLE_RECORD = 13  # likewise, but it is written only from a dict with exactly its fields
+    FIXED = 14  # its size
+    CONVERTED = 15  # the stored value's node; a function of what is read; one of what is written
 
 
 _PRIMITIVES: Final = ("null", "boolean", "int", "long", "double", "string", "bytes")

@@ -31,6 +31,16 @@ def write(layout: Layout, header: bytes, datum: Any, /) -> bytes:
     return out.getvalue()
 
 
+def read_usual(_layout: Layout, _data: bytes, _start: int, /) -> tuple[Any, int] | None:
+    """As `read`, for a user's schema, which fastavro must not get; None leaves it to the caller."""
+    return None
+
+
+def write_usual(_layout: Layout, _header: bytes, _datum: Any, /) -> bytes | None:
+    """As `write`, for a user's schema; None leaves it to the caller."""
+    return None
+
+
 def is_plain_object(_text: bytes, /) -> bool:
     """Tell whether UTF-8 text is known to be a JSON object that `json` and orjson treat alike.
 

@@ -9,6 +9,7 @@ from schemas.changes import DEPTH_MAX, dump_text
 from schemas.kernel import reference
 from schemas.kernel.layout import Kind, layout_of
 from schemas.registry import FOLDER, schema, written
+from tests.harness.avro_kernel import assert_same_rows
 
 NUMBERS = (0, 1, -1, 63, 64, 2**31 - 1, 2**31, -(2**31) - 1, 2**63 - 1, -(2**63))
 TEXTS = ("", "a", "put", "é", "\U0001f600", "\0", "x" * 3_000)
@@ -94,6 +95,8 @@ def assert_same_results(compiled, dice):
     for data_ in (damaged(data, dice) for _ in range(5)):
         if (decoded := compiled.read(layout, data_, 4)) is not None:
             assert repr(decoded) == repr(reference.read(layout, data_, 4))
+
+    assert_same_rows(compiled, dice, damaged)
 
     for text in (random_json(dice).encode() for _ in range(5)):
         for candidate in (text, damaged(text, dice)):

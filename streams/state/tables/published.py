@@ -64,11 +64,17 @@ class PublishedRows:
         self._doubtful_keys.setdefault(entity_id, set()).add(key)
 
     def records(
-        self, entity_id: str, row: Written | None, version: int, key_headers: Headers = ()
+        self,
+        entity_id: str,
+        row: Written | None,
+        version: int,
+        key_headers: Headers = (),
+        time_ms: int | None = None,
     ) -> list[NewRecord]:
         """Return the records after which an entity has this row, and no other.
 
         A tombstone gets `key_headers`, without which a consumer could not read its key.
+        The row gets `time_ms`.
         """
         entry, doubtful_keys = self._rows.get(entity_id), self._doubtful_keys.get(entity_id, ())
         key, value, row_headers = row or (None, None, ())
@@ -82,7 +88,7 @@ class PublishedRows:
             former_keys = {former_key, *doubtful_keys} - {None, key}
             records = [NewRecord(former, None, headers) for former in former_keys]
         if row:
-            records.append(NewRecord(key, value, (version_header, *row_headers)))
+            records.append(NewRecord(key, value, (version_header, *row_headers), time_ms))
         return records
 
     def note_taken(self, entity_id: str, last: NewRecord) -> None:

@@ -5,8 +5,11 @@ import json
 from collections.abc import Sequence
 from typing import Any, Final
 
-from schemas.datum_reader import Conversion, Type, View, defined
+from schemas.datum_reader import Conversion, Type, View, defined, values_max
+from schemas.kernel.layout import Layout
+from schemas.kernel.selection import kernel
 from schemas.writer_schemas import UnfitDataError, WriterSchema, parse
+from streams.state.tables.formats.avro_layout import LayoutBuilder
 from streams.state.tables.formats.avro_writing import Compiler
 from streams.state.tables.formats.codecs import CODECS_MAX, SCHEMA_ERRORS, Outline
 from streams.state.tables.formats.scalars import SCALE_MAX, scalar_of
@@ -40,23 +43,37 @@ class _JsonView(View):
 
 
 class AvroCodec:
-    """The `Codec` of an Avro schema. `decode` raises `UnfitDataError`."""
+    """The `Codec` of an Avro schema. `decode` raises `UnfitDataError`.
+
+    Attributes:
+        layout: For the compiled kernel, which takes the usual data; see `avro_layout`.
+        levels: Of that layout.
+    """
 
     def __init__(self, writer: WriterSchema) -> None:
         self._writer = writer
         self.parsed = parse(writer).with_view(_JsonView())
-        self._put = Compiler(self.parsed.definitions).compiled(self.parsed.root)
+        self.put = Compiler(self.parsed.definitions).compiled(self.parsed.root)
+        builder = LayoutBuilder(self.parsed.definitions, _JsonView())
+        self.layout = Layout(builder.node(self.parsed.root), schema=None)
+        self.levels = builder.levels
         self._top = self._without_null(self.parsed.root)
         self.outline = self._outline()
 
     def decode(self, data: bytes, /) -> Any:
         """Read exactly one datum."""
+        if self.levels * len(data) <= values_max(len(data)):  # the kernel counts no values
+            found = kernel.read_usual(self.layout, data, 0)
+            if found is not None and found[1] == len(data):
+                return found[0]
         return self.parsed.read(data)
 
     def encode(self, value: Any, /) -> bytes:
         """Write a value; raises `MisfitError`."""
+        if data := kernel.write_usual(self.layout, b"", value):
+            return data
         out = bytearray()
-        self._put(value, out)
+        self.put(value, out)
         return bytes(out)
 
     def record_in(self, name: str) -> WriterSchema | None:

@@ -57,7 +57,9 @@ def unframed(data: bytes, headers: Headers, schemas_of: SchemasOf, part: str) ->
                 misfit = _misfit(way, writer, part, error)
     if not readings:
         raise misfit or _unknown(ways[0], part)
-    if len(readings) > 1 and len({*map(_content, readings)}) > 1:
+    if len(readings) == 1:
+        return readings[0]
+    if len({*map(_content, readings)}) > 1:
         raise unreadable(
             f"{ways[0].schema} stands for several schemas, which read the {part} differently: "
             "register the producer's schema under a new id, for example with another doc"

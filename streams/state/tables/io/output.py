@@ -120,13 +120,13 @@ class RowOutput:
         A row's record has the row's time, because Kafka Streams joins in the order of timestamps.
         A tombstone has the present, from which the wait for its compaction is counted.
         """
-        is_visible = entity is not None and entity.is_visible
-        row = self._writer.written(entity) if entity is not None and is_visible else None
-        records = self.published.records(entity_id, row, version, self._writer.key_headers(entity))
-        if row and records and entity is not None and (put := entity.version):
-            key, value, headers, _ = records[-1]
-            records[-1] = NewRecord(key, value, headers, written_ms(put.stamp))
-        return records
+        key_headers = self._writer.key_headers
+        if entity is None or not entity.is_visible:
+            return self.published.records(entity_id, None, version, key_headers(entity))
+        row, put = self._writer.written(entity), entity.version
+        headers = key_headers(entity) if len(row[2]) > 1 else ()  # most have only `row_header`
+        time_ms = written_ms(put.stamp) if put else None
+        return self.published.records(entity_id, row, version, headers, time_ms)
 
     def note_taken(self, taken: Mapping[str, Sequence[NewRecord]]) -> None:
         """See `Output`."""
