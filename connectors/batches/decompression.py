@@ -8,8 +8,9 @@ from typing import Any, Final
 
 import cramjam
 import deflate
+import zstandard
 
-from connectors.batches.compression import GZIP, LZ4_END, LZ4_HEADER, XERIAL_HEADER
+from connectors.batches.compression import GZIP, LZ4_END, LZ4_HEADER, XERIAL_HEADER, ZSTD
 from connectors.kernel.layout import Buffer
 
 OPEN_BYTES: Final = 8 << 20  # a reader that holds this much decompressed opens no further batch
@@ -29,6 +30,7 @@ class _Scratch(threading.local):
 
     def __init__(self) -> None:
         self.buffer = _pages(_SCRATCH_BYTES)
+        self.zstd = zstandard.ZstdDecompressor()
 
 
 _SCRATCH: Final = _Scratch()
@@ -59,7 +61,7 @@ _DECODERS: Final[dict[int, Callable[[Any, Any], int]]] = {
     GZIP: cramjam.gzip.decompress_into,
     2: _snappy_into,
     3: _lz4_into,
-    4: cramjam.zstd.decompress_into,
+    ZSTD: cramjam.zstd.decompress_into,
 }
 
 
@@ -68,6 +70,8 @@ def decompress(codec_id: int, payload: Buffer, bytes_max: int) -> bytes | None:
     if codec_id not in _DECODERS or bytes_max <= 0:
         return None
     if codec_id == GZIP and (plain := _single_gzip_member(payload, bytes_max)):
+        return plain
+    if codec_id == ZSTD and (plain := _single_zstd_frame(payload, bytes_max)):
         return plain
     plain = _decoded(codec_id, payload, _SCRATCH.buffer[:bytes_max])
     if plain is None and bytes_max > _SCRATCH_BYTES:
@@ -90,6 +94,19 @@ def _single_gzip_member(payload: Buffer, bytes_max: int) -> bytes | None:
     except (deflate.DeflateError, ValueError):
         return None
     return bytes(plain) if (deflate.crc32(plain), len(plain)) == (checksum, size) else None
+
+
+def _single_zstd_frame(payload: Buffer, bytes_max: int) -> bytes | None:
+    """Decompress a frame that states its size, as ours do; else return None.
+
+    cramjam sets up a decoder for each call, which takes four times as long as a small batch.
+    """
+    try:
+        if not 0 < zstandard.frame_content_size(payload) <= min(bytes_max, _SCRATCH_BYTES):
+            return None
+        return _SCRATCH.zstd.decompress(payload, allow_extra_data=False)
+    except zstandard.ZstdError:
+        return None
 
 
 def _decoded(codec_id: int, payload: Buffer, buffer: memoryview) -> bytes | None:

@@ -1,4 +1,4 @@
-"""gzip batches: what is compressed again fits, and what is inflated is whole and bounded."""
+"""Compressed batches: what is compressed again fits, and what is opened is whole and bounded."""
 
 import gzip
 import json
@@ -6,6 +6,7 @@ import random
 import zlib
 
 import pytest
+import zstandard
 
 from connectors.batches.compression import GZIP, ZSTD
 from connectors.batches.decompression import decompress
@@ -116,3 +117,13 @@ def test_a_trailer_does_not_lift_the_limit(claimed_bytes):
 @pytest.mark.parametrize("size", range(0, 30, 3))
 def test_a_truncated_stream_gives_nothing(size):
     assert not decompress(GZIP, gzip.compress(b"some records" * 9)[:size], 1_000)
+
+
+def test_zstd_frames_that_state_their_sizes_are_whole_and_bounded():
+    first, second = zstandard.compress(b"a" * 100), zstandard.compress(b"b" * 50)
+    assert decompress(ZSTD, memoryview(first), 100) == b"a" * 100
+    assert decompress(ZSTD, memoryview(first), 99) is None
+    assert decompress(ZSTD, first + second, 150) == b"a" * 100 + b"b" * 50
+    assert decompress(ZSTD, first[:-1], 100) is None
+    assert decompress(ZSTD, first + b"rest", 1_000) is None
+    assert decompress(ZSTD, first, 100) == b"a" * 100
