@@ -6,7 +6,7 @@ any distance from the socket, and the traffic of other tasks does not extend it.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Final
 
@@ -21,22 +21,31 @@ def ignore_progress(_bytes_per_s: float) -> None:
 PROGRESS: Final = ContextVar[ProgressListener]("progress", default=ignore_progress)
 
 
-@contextlib.asynccontextmanager
-async def stall_timeout(seconds: float | None) -> AsyncIterator[None]:
+def stall_timeout(seconds: float | None) -> contextlib.AbstractAsyncContextManager[None]:
     """As `asyncio.timeout`, but counted from the last progress of a transfer within the block."""
-    outer, is_open = PROGRESS.get(), True
+    return contextlib.nullcontext() if seconds is None else _StallTimeout(seconds)
 
-    def on_progress(bytes_per_s: float) -> None:
-        if not is_open:  # tasks that were started in the block may outlive it
+
+class _StallTimeout:
+    """A class, because the event loop keeps track of each asynchronous generator."""
+
+    def __init__(self, seconds: float) -> None:
+        self._seconds = seconds
+        self._is_open = True
+
+    async def __aenter__(self) -> None:
+        self._timeout = await asyncio.timeout(self._seconds).__aenter__()
+        self._outer = PROGRESS.get()
+        PROGRESS.set(self._on_progress)
+
+    async def __aexit__(self, *outcome: object) -> None:
+        self._is_open = False
+        PROGRESS.set(self._outer)
+        await self._timeout.__aexit__(*outcome)
+
+    def _on_progress(self, bytes_per_s: float) -> None:
+        if not self._is_open:  # tasks that were started in the block may outlive it
             return
-        if seconds is not None and not timeout.expired():
-            timeout.reschedule(asyncio.get_running_loop().time() + seconds)
-        outer(bytes_per_s)
-
-    async with asyncio.timeout(seconds) as timeout:
-        PROGRESS.set(on_progress)
-        try:
-            yield
-        finally:
-            is_open = False
-            PROGRESS.set(outer)
+        if not self._timeout.expired():
+            self._timeout.reschedule(asyncio.get_running_loop().time() + self._seconds)
+        self._outer(bytes_per_s)

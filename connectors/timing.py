@@ -1,7 +1,6 @@
 """The clocks, the waits and the errors that background loops share."""
 
 import asyncio
-import contextlib
 import time
 from collections.abc import Awaitable
 from typing import Final, TypeVar
@@ -29,10 +28,13 @@ def wall_ms() -> int:
 
 async def wait_for_event(event: asyncio.Event, seconds: float | None) -> bool:
     """Wait until an event is set, but no longer than this; return False if the time ran out."""
-    with contextlib.suppress(TimeoutError):
+    if seconds is None or event.is_set():
+        return await event.wait()
+    try:
         async with asyncio.timeout(seconds):
             return await event.wait()
-    return False
+    except TimeoutError:
+        return False
 
 
 async def first_of(*jobs: Awaitable[object]) -> None:

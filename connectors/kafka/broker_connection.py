@@ -212,13 +212,13 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
 
     def send(self, request: Any, expect_response: bool = True) -> Any:  # noqa: FBT001, FBT002 - aiokafka's signature
         """Send a request, and return what awaits its response."""
-        if isinstance(request, MetadataRequest):
-            # Kafka's default is to create a topic that is asked about: one that an operator has
-            # deleted would come back, and ours would be there with one partition.
-            request._allow_auto_topic_creation = False  # aiokafka has no setting
         try:
             if isinstance(request, VersionedRequest) and self._writer is not None:
                 return self._send_own(request)
+            if isinstance(request, MetadataRequest):
+                # Kafka's default is to create a topic that is asked about: one that an operator has
+                # deleted would come back, and ours would be there with one partition.
+                request._allow_auto_topic_creation = False  # aiokafka has no setting
             response = self._send_untimed(request, expect_response=expect_response)
             if not expect_response:
                 return response

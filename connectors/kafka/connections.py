@@ -44,6 +44,8 @@ class Lane(enum.Enum):
     ENDS = enum.auto()
     REPLACEMENTS = enum.auto()
 
+    __hash__ = object.__hash__  # each request looks its lane up five times, and `Enum`'s is slow
+
 
 AnyLane = Lane | int
 """A reader numbers its connections to a broker."""
@@ -190,7 +192,8 @@ class Connections:
         if (wait_s := self._throttled_until_s.get((address, lane), 0.0) - loop.time()) > 0:
             await asyncio.sleep(wait_s)
         connection = await self.connect(address, lane)
-        sent_s, connection.inflow.on_bytes = loop.time(), on_bytes
+        inflow = connection.inflow
+        sent_s, inflow.on_bytes = loop.time(), on_bytes
         try:
             response = await connection.send(request)
         except TimeoutError as error:
@@ -207,7 +210,7 @@ class Connections:
                 connection.abort()
             raise
         finally:
-            connection.inflow.on_bytes = None
+            inflow.on_bytes = None
             self._close_if_replaced(connection, address, lane)
         self.least_response_s = min(self.least_response_s, loop.time() - sent_s)
         if throttle_ms := getattr(response, "throttle_time_ms", 0):

@@ -1,7 +1,6 @@
 """Lets a crowd of callers ask one question at the cost of a few."""
 
 import asyncio
-from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Final, Generic, TypeVar
 
@@ -36,21 +35,29 @@ class SharedQuestion(Generic[_T]):
         self._asked_s = 0.0
         self._turn = asyncio.Lock()
         self._next: asyncio.Task[_T] | None = None
-        self._caller_counts: Counter[asyncio.Task[_T]] = Counter()
+        self._callers: dict[asyncio.Task[_T], dict[asyncio.Future[None], None]] = {}  # in order
 
     async def __call__(self) -> _T:
         """Return the answer, or raise what asking has raised."""
         question = self._question()
-        self._caller_counts[question] += 1
+        if question.done():
+            return question.result()
+        callers = self._callers.setdefault(question, {})
+        answered = question.get_loop().create_future()
+        callers[answered] = None
         try:
-            if not question.done():  # `shield` would log an error that the others handle
-                await asyncio.wait([question])
+            await answered
             return question.result()
         finally:
-            self._caller_counts[question] -= 1
-            if not self._caller_counts[question]:
-                del self._caller_counts[question]
+            del callers[answered]
+            if not callers:
+                del self._callers[question]
                 question.cancel()
+
+    def _wake_callers(self, question: asyncio.Task[_T]) -> None:
+        for answered in self._callers.get(question, ()):
+            if not answered.done():
+                answered.set_result(None)
 
     def _question(self) -> asyncio.Task[_T]:
         last = self._last
@@ -60,6 +67,7 @@ class SharedQuestion(Generic[_T]):
                 return last
         if self._next is None or self._next.cancelling() or self._next.done():
             self._next = asyncio.create_task(self._ask_in_turn())
+            self._next.add_done_callback(self._wake_callers)
         return self._next
 
     async def _ask_in_turn(self) -> _T:

@@ -19,6 +19,7 @@ A second fault can still abort committed records:
   sees the transaction open and later aborted; otherwise the aborted changes may stay applied.
 """
 
+import functools
 from collections import OrderedDict
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -42,6 +43,7 @@ class Purpose(Enum):
     OTHER = 0  # abort markers, or a writer of a release before 0.6.0
 
     @classmethod
+    @functools.lru_cache  # each shared transaction has its owners described
     def of(cls, timeout_ms: int) -> "Purpose":
         """Return the purpose that a transaction timeout states."""
         return next((p for p in cls if p.value == timeout_ms % _PURPOSE_MS), cls.OTHER)

@@ -11,9 +11,15 @@ from functools import partial
 from io import SEEK_CUR, BytesIO
 from typing import Final, NamedTuple
 
-from aiokafka.protocol.types import CompactString, Int32, Int64, Schema, String, UnsignedVarInt32
+from aiokafka.protocol.types import Int32, Int64, String
 
 from connectors.kafka.protocol.capabilities import Api
+from connectors.kafka.protocol.fields import (
+    CompactText,
+    TaggedFields,
+    compact_length,
+    read_compact_length,
+)
 from connectors.kafka.protocol.requests import CONSUMER, READ_COMMITTED
 from connectors.kafka.protocol.versioned import TAGS, Decoder, Version, VersionedRequest, schema
 from connectors.log import EpochOffset, TopicPartition
@@ -32,11 +38,9 @@ _BY_NAME_PARTITION: Final = struct.Struct(">iiqqi")
 _RESPONSE: Final = struct.Struct(">ihi")
 _RESPONSE_PARTITION: Final = struct.Struct(">ihqqq")
 _ABORTED: Final = struct.Struct(">qq")
-_PARTITION_TAGS: Final = Schema(
-    tagged_fields=[(0, "diverging_epoch", schema(epoch=Int32, end_offset=Int64))]
-)
+_PARTITION_TAGS: Final = TaggedFields((0, "diverging_epoch", schema(epoch=Int32, end_offset=Int64)))
 _TEXT: Final = String("utf-8")
-_COMPACT_TEXT: Final = CompactString("utf-8")
+_COMPACT_TEXT: Final = CompactText()
 
 
 class PartitionFetch(NamedTuple):
@@ -158,27 +162,26 @@ def _topics(version: Version, entries: Iterable[tuple[PartitionFetch, bytes]]) -
         for topic, encoded in topics.items():
             parts += (_TEXT.encode(topic), len(encoded).to_bytes(4), *encoded)
         return parts
-    parts = [UnsignedVarInt32.encode(len(topics) + 1)]
+    parts = [compact_length(len(topics))]
     for topic_id, encoded in topics.items():
-        count = UnsignedVarInt32.encode(len(encoded) + 1)
-        parts += (bytes.fromhex(topic_id), count, *encoded, b"\0")
+        parts += (bytes.fromhex(topic_id), compact_length(len(encoded)), *encoded, b"\0")
     return parts
 
 
 def _decode_by_id(names: Mapping[str, str], data: BytesIO) -> FetchResponse:
     throttle_time_ms, error_code, session_id = _RESPONSE.unpack(data.read(_RESPONSE.size))
     partitions, whole = {}, memoryview(data.getvalue())
-    for _ in range(_compact_length(data)):
+    for _ in range(read_compact_length(data)):
         topic = names.get(data.read(16).hex(), "")
-        for _ in range(_compact_length(data)):
+        for _ in range(read_compact_length(data)):
             fixed = data.read(_RESPONSE_PARTITION.size)
             partition, code, high_watermark, stable, start = _RESPONSE_PARTITION.unpack(fixed)
             aborted = []
-            for _ in range(_compact_length(data)):
+            for _ in range(read_compact_length(data)):
                 aborted.append(_ABORTED.unpack(data.read(_ABORTED.size)))
                 TAGS.decode(data)
             replica = _int32(data)
-            records = _view(data, whole, _compact_length(data))
+            records = _view(data, whole, max(0, read_compact_length(data)))
             (tagged,) = _PARTITION_TAGS.decode(data)
             diverging = None if tagged is None else EpochOffset(*reversed(tagged))
             partitions[topic, partition] = PartitionData(
@@ -216,8 +219,3 @@ def _view(data: BytesIO, whole: memoryview, size: int) -> memoryview:
 
 def _int32(data: BytesIO) -> int:
     return int.from_bytes(data.read(4), signed=True)
-
-
-def _compact_length(data: BytesIO) -> int:
-    """Read the length of a compact array; null counts as empty."""
-    return max(0, int(UnsignedVarInt32.decode(data)) - 1)

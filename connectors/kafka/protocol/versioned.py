@@ -7,18 +7,20 @@ not sent, and reads as its default.
 import functools
 import struct
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from io import BytesIO
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple, Self
 
 from aiokafka import errors
 from aiokafka.protocol.api import RequestStruct
 from aiokafka.protocol.struct import Struct
-from aiokafka.protocol.types import Array, CompactArray, CompactString, Schema, String
+from aiokafka.protocol.types import Schema, String
 
 from connectors.kafka.protocol.capabilities import Api, Versions, lack_text
+from connectors.kafka.protocol.fields import CompactText, Fields, Items, TaggedFields
 
 NEVER: Final = 1 << 15  # as a version
-TAGS: Final = Schema(tagged_fields=())  # writes none, and skips those that it reads
+TAGS: Final = TaggedFields()
 _SIZE_BYTES: Final = 4
 _HEAD: Final = struct.Struct(">ihhi")  # size, API, version, correlation id
 _encoded_text: Final[Callable[[str | None], bytes]] = functools.lru_cache(String("utf-8").encode)
@@ -26,7 +28,7 @@ _encoded_text: Final[Callable[[str | None], bytes]] = functools.lru_cache(String
 
 def schema(**fields: Any) -> Schema:
     """Return a struct of these fields."""
-    return Schema(*fields.items())
+    return Fields(*fields.items())
 
 
 class _Absent(NamedTuple):
@@ -53,7 +55,7 @@ class Version(NamedTuple):
     @property
     def text(self) -> Any:
         """A string, which may be null."""
-        return CompactString("utf-8") if self.is_flexible else String("utf-8")
+        return CompactText() if self.is_flexible else String("utf-8")
 
     @property
     def tags(self) -> Any:
@@ -62,15 +64,15 @@ class Version(NamedTuple):
 
     def array(self, item: Any = None, /, **fields: Any) -> Any:
         """Return an array of one type, or of structs with these fields."""
-        kind = CompactArray if self.is_flexible else Array
-        return kind(schema(**fields) if item is None else item)
+        return Items(schema(**fields) if item is None else item, is_flexible=self.is_flexible)
 
     def since(self, first: int, kind: Any, default: Any = None, *, last: int = NEVER) -> Any:
         """Return the type of a field that only some versions have."""
         return kind if first <= self.number <= last else _Absent(default)
 
 
-class ResponseHeader(NamedTuple):
+@dataclass(slots=True)
+class ResponseHeader:
     """What aiokafka's connection looks at."""
 
     correlation_id: int
@@ -120,6 +122,16 @@ class Decoder(NamedTuple):
     decode: Callable[[BytesIO], Any]
 
 
+class _Response(Struct):  # type: ignore[misc] # aiokafka is untyped
+    """The fields of its `SCHEMA` are attributes."""
+
+    @classmethod
+    def decode(cls, data: BytesIO) -> Self:
+        response = cls.__new__(cls)
+        vars(response).update(zip(cls.SCHEMA.names, cls.SCHEMA.decode(data), strict=True))
+        return response
+
+
 class VersionedRequest:
     """Takes the values of its fields by position or by name; they become attributes."""
 
@@ -151,14 +163,14 @@ class VersionedRequest:
         usable = self.usable_versions()
         for number in reversed(usable):
             if oldest <= number <= newest:
-                version = Version(number, number >= self.FLEXIBLE_FROM)
+                version = self._version(number)
                 return Prepared(self.API, version, self.encode(version), self.decoder(version))
         raise errors.UnsupportedVersionError(lack_text(self.API, versions, usable))
 
     def encode(self, version: Version) -> Sequence[bytes | memoryview]:
         """Return its bytes in a version."""
         fields = self._request_schema(version.number)
-        return [fields.encode([getattr(self, name) for name in fields.names])]
+        return [fields.encode([*map(vars(self).__getitem__, fields.names)])]
 
     def decoder(self, version: Version) -> Any:
         """Return what decodes its response."""
@@ -166,11 +178,16 @@ class VersionedRequest:
 
     @classmethod
     @functools.cache
+    def _version(cls, number: int) -> Version:
+        return Version(number, number >= cls.FLEXIBLE_FROM)
+
+    @classmethod
+    @functools.cache
     def _request_schema(cls, number: int) -> Schema:
-        return cls.request(Version(number, number >= cls.FLEXIBLE_FROM))
+        return cls.request(cls._version(number))
 
     @classmethod
     @functools.cache  # also keeps what its `Remembered` fields have learnt
     def _response_type(cls, number: int) -> type:
-        fields = cls.response(Version(number, number >= cls.FLEXIBLE_FROM))
-        return type(f"{cls.__name__}Response", (Struct,), {"SCHEMA": fields})
+        fields = cls.response(cls._version(number))
+        return type(f"{cls.__name__}Response", (_Response,), {"SCHEMA": fields})

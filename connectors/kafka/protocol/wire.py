@@ -7,7 +7,7 @@ from itertools import starmap
 from operator import itemgetter
 from typing import Any, Final
 
-from aiokafka.protocol.types import Int32, Schema
+from aiokafka.protocol.types import Schema
 
 REMEMBERED_BYTES_MAX: Final = 16 << 20  # for each kind of entry, as encoded
 _COUNT: Final = struct.Struct(">i")
@@ -38,7 +38,7 @@ class TopicRows:
     def decode(self, data: BytesIO) -> list[tuple[str, list[tuple[int, ...]]]]:
         """Read an array."""
         topics, read, row = [], data.read, self._row
-        for _ in range(Int32.decode(data)):
+        for _ in range(*_COUNT.unpack(read(_COUNT.size))):
             size = int.from_bytes(read(2))
             head = read(size + 4)
             (count,) = _COUNT.unpack_from(head, size)

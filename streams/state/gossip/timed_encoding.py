@@ -10,7 +10,7 @@ from transport.session.events import Unit
 from transport.session.inbound import InboundSession
 from transport.session.outbound import OutboundSession
 
-INLINE_BYTES_MAX: Final = 16 << 10  # raw; handing so little to a thread costs more than the work
+INLINE_BYTES_MAX: Final = 32 << 10  # raw; handing so little to a thread costs more than the work
 
 _T = TypeVar("_T")
 
