@@ -12,11 +12,12 @@ import argparse
 import asyncio
 import contextlib
 import json
+import statistics
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -131,6 +132,7 @@ def main() -> None:
         "streams": lambda: streams(options.seconds),
         "cpu": lambda: cpu(options.seconds),
         "regions": lambda: asyncio.run(regions(options.seconds)),
+        "memory": lambda: memory(options.seconds),
         "reconnect": reconnect,
         "stall": stall,
         "keys": keys,
@@ -257,7 +259,7 @@ async def regions(seconds: int) -> list[Target]:
         await asyncio.sleep(seconds / 2)
         return _overhead(before, await _look(cluster))
 
-    async with _three_regions({}) as cluster:
+    async with _running(REGIONS, {}) as cluster:
         log = KafkaLog({"bootstrap_servers": cluster.bootstraps[REGIONS[0]]})
         async with log, steady_fleet(cluster) as fleet:
             async with fleet.writing(CHANGES_PER_S):
@@ -277,9 +279,9 @@ async def regions(seconds: int) -> list[Target]:
 
 
 @contextlib.asynccontextmanager
-async def _three_regions(node_config: Json) -> AsyncIterator[DemoCluster]:
+async def _running(names: Sequence[str], node_config: Json) -> AsyncIterator[DemoCluster]:
     with tempfile.TemporaryDirectory(prefix="dwcp-targets-") as folder:
-        cluster = DemoCluster(ClusterSettings(REGIONS, Path(folder), node_config=node_config))
+        cluster = DemoCluster(ClusterSettings(names, Path(folder), node_config=node_config))
         try:
             await cluster.start()
             yield cluster
@@ -329,8 +331,6 @@ def under_load(before: Json, after: Json, zstd: ZstdRatios) -> Iterator[Target]:
     yield Target(
         "communication overhead", text, _overhead(before, after), most=OVERHEAD_MAX, note=UNSENT
     )
-    text = "resident memory of a whole node with those VMs, by its links"
-    yield Target("memory a connection", text, after["memory_bytes"] / 2**20 / 2, "MiB", most=100)
     text = "from write to visible elsewhere, p99; twice a staleness of 5 s"
     _, p99_ms = median_and_p99_ms(before["visible"], after["visible"])
     yield Target(
@@ -361,6 +361,31 @@ async def cut_off(cluster: DemoCluster) -> list[Target]:
         Target("available in a partition", text, max(took_s), "s", most=5),
         Target("recovery", text_healed, healed_s, "s", most=30),
     ]
+
+
+def memory(seconds: int) -> Iterator[Target]:
+    """Compare nodes that have one peer with nodes that have two, under the same load."""
+    one_mib, two_mib = (asyncio.run(_node_mib(names, seconds)) for names in (REGIONS[:2], REGIONS))
+    text = "resident memory that the link with a second peer adds to a node, mean of all nodes; "
+    text += f"every link has carried {FLEET:,} VMs; the whole node has {one_mib:.0f} MiB with one"
+    target = Target("memory a connection", text, two_mib - one_mib, "MiB", most=100)
+    yield target.beside("the whole node with both", two_mib)
+
+
+async def _node_mib(names: Sequence[str], seconds: int) -> float:
+    async with (
+        _running(names, {}) as cluster,
+        steady_fleet(cluster) as fleet,
+        fleet.writing(CHANGES_PER_S),
+    ):
+        await asyncio.sleep(WARM_UP_S + seconds)
+        return statistics.mean([await _resident_mib(url) for url in cluster.urls.values()])
+
+
+async def _resident_mib(url: str) -> float:
+    lines = (await get_text(url, "/metrics")).splitlines()
+    resident = next(line for line in lines if line.startswith("process_resident_memory_bytes"))
+    return float(resident.split()[1]) / 2**20
 
 
 def reconnect() -> Iterator[Target]:
@@ -423,7 +448,7 @@ def overheads(seconds: int, waits_ms: Iterable[tuple[int, int, int]]) -> Iterato
 
 async def _steady_counters(node_config: Json, seconds: int) -> tuple[Json, Json]:
     async with (
-        _three_regions(node_config) as cluster,
+        _running(REGIONS, node_config) as cluster,
         steady_fleet(cluster) as fleet,
         fleet.writing(CHANGES_PER_S),
     ):
@@ -495,9 +520,7 @@ async def _look(cluster: DemoCluster) -> Json:
     """Return the counters of one region's node."""
     url = cluster.urls[REGIONS[0]]
     status = await get_json(url, "/status")
-    text = await get_text(url, "/metrics")
     names = ("raw_bytes", "encoded_bytes")
-    memory = next(x for x in text.splitlines() if x.startswith("process_resident_memory_bytes"))
     return {
         **{name: sum(link[name] for link in status["links_out"]) for name in names},
         "wire_bytes": sum(
@@ -505,7 +528,6 @@ async def _look(cluster: DemoCluster) -> Json:
             for peer in REGIONS[1:]
             for link in cluster.links[REGIONS[0], peer]
         ),
-        "memory_bytes": float(memory.split()[1]),
         "visible": latency_counts(status),
     }
 
