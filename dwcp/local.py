@@ -76,20 +76,6 @@ def local_urls() -> dict[str, str]:
     return {} if found is None else {one["region"]: one["url"] for one in found["regions"]}
 
 
-def local_bootstrap(region: str) -> str:
-    """Return where the Kafka of a region is that `dwcp up` started.
-
-    Raises:
-        ConfigError: There is none.
-    """
-    found = find_local(local_folder())
-    known = {one["region"]: one["bootstrap"] for one in found["regions"]} if found else {}
-    if region not in known:
-        names = ", ".join(known) or "none: `dwcp up` first, or give --bootstrap-server"
-        raise ConfigError("--region", region, f"regions running on this machine: {names}")
-    return str(known[region])
-
-
 async def down_regions(regions: Sequence[dict[str, Any]], registries: Registries) -> list[str]:
     """Return which of the regions that `find_local` returns do not answer."""
 

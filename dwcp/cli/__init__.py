@@ -28,7 +28,7 @@ _SECTIONS: Final = {
         "mirror": "Mirror topics, fail consumer groups over, replace MirrorMaker.",
         "state": "Read, change, watch or dump shared state.",
         "table": "Share a keyed topic as a table between regions.",
-        "kv": "Get, put, dump and load linearizable keys; list locks.",
+        "kv": "Get, put, delete, dump and load linearizable keys; list locks.",
         "lock": "Run a command while holding a lock.",
         "log": "List, read and promote service logs, such as Raft's.",
         "move": "Move disk images and running guests to another region.",

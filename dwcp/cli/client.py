@@ -59,7 +59,7 @@ def named_url(region: str) -> str:
 
     contexts = Contexts()
     saved = {name: one.url for name, one in contexts.saved.items()}
-    known = saved if contexts.current else dict(_local_nodes())
+    known = saved if contexts.current else saved | dict(_local_nodes())
     region = region if region in known else region_of_alias(region)
     if region not in known:
         names = ", ".join(known) or "none: `dwcp up` or `dwcp context add` first"

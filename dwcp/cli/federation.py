@@ -8,7 +8,7 @@ import click
 from rich.table import Table
 
 from connectors.urls import named_path
-from dwcp.cli.client import access_options, asks_node, default_url_option, node_options
+from dwcp.cli.client import access_options, asks_node, node_options, region_url
 from dwcp.cli.output import FAILED, console, emit_json, json_option
 from dwcp.client import resources
 from dwcp.client.http import NodeAccess, get_json, post_json
@@ -235,17 +235,28 @@ def request(kind: str, amount: int, url: str, access: NodeAccess, *, as_json: bo
 @click.argument("id_", metavar="ID")
 @click.option("--region", required=True, help="The lending region.")
 @click.option("--ttl-s", type=float, help="Lifetime of the grant in seconds. Default: 3600.")
-@node_options(default_url_option, region_flag="--node-region")
+@node_options(
+    click.option(
+        "--url", envvar="DWCP_URL", help="Default: the lender's saved node, or that in use."
+    ),
+    region_flag="--node-region",
+)
 @access_options
 @json_option
 def grant(
-    id_: str, region: str, ttl_s: float | None, url: str, access: NodeAccess, *, as_json: bool
+    id_: str,
+    region: str,
+    ttl_s: float | None,
+    url: str | None,
+    access: NodeAccess,
+    *,
+    as_json: bool,
 ) -> None:
     """Grant the request ID from a region's offer, or renew the grant.
 
     Ask a node of that region or of the one that made the request.
     """
-    found = asyncio.run(resources.grant(url, access, id_, region, ttl_s))
+    found = asyncio.run(resources.grant(region_url(region, url), access, id_, region, ttl_s))
     _show(found, f"{id_}: granted by {found['granted_by']}", as_json=as_json)
     if found["granted_by"] != region:
         raise SystemExit(FAILED)

@@ -32,6 +32,7 @@ _TOOLS: Final = {
     "consumer-groups": "consumer.group.ConsumerGroupCommand",
 }
 _NEEDS_NO_REGION: Final = ("--bootstrap-", "--help", "--version")
+_LOGIN_OPTIONS: Final = ("--command-", "--consumer", "--producer")  # such as --consumer.config
 
 
 @click.group(
@@ -271,7 +272,9 @@ def _add_tool(name: str, class_name: str) -> None:
         context_settings={"ignore_unknown_options": True},
         help=f"Run Kafka's own kafka-{name}; `-- --help` lists its options.",
     )
-    @click.option("--region", help="A region of `dwcp up`, instead of --bootstrap-server.")
+    @click.option(
+        "--region", help="Instead of --bootstrap-server: a context or a `dwcp up` region."
+    )
     @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
     @reports_errors
     def run(region: str | None, arguments: tuple[str, ...]) -> None:
@@ -279,11 +282,13 @@ def _add_tool(name: str, class_name: str) -> None:
         from connectors.embedded.java import find_java  # noqa: PLC0415
         from connectors.embedded.settings import tool_command  # noqa: PLC0415
         from dwcp.cli.jars import fetch_jars  # noqa: PLC0415
-        from dwcp.local import local_bootstrap  # noqa: PLC0415
+        from dwcp.cli.kafka_option import tool_bootstrap  # noqa: PLC0415
 
         if not region and not any(one.startswith(_NEEDS_NO_REGION) for one in arguments):
-            raise click.UsageError("name a region of `dwcp up` (--region) or --bootstrap-server")
-        place = ["--bootstrap-server", local_bootstrap(region)] if region else []
+            raise click.UsageError("give --region or --bootstrap-server")
+        has_login = any(argument.startswith(_LOGIN_OPTIONS) for argument in arguments)
+        bootstrap = region and tool_bootstrap(region, has_login=has_login)
+        place = ["--bootstrap-server", bootstrap] if bootstrap else []
         version = tools_version()
         command = tool_command(find_java(), fetch_jars(version), class_name, version)
         os.execv(command[0], [*command, *place, *arguments])  # noqa: S606 - Java, as it was found

@@ -37,11 +37,16 @@ _LOOPBACK = ("127.", "localhost", "::1", "[::1]")
 
 
 class _RegionKafka(NamedTuple):
-    """The Kafka of a node. Its bootstrap name may since have been moved to another region's."""
+    """The Kafka of a node. Its bootstrap name may since have been moved to another region's.
+
+    Attributes:
+        context: The saved context that a command was given in place of the region's name.
+    """
 
     region: str
     bootstrap: str
     encrypted: Collection[str] = ()
+    context: str = ""
 
     def client(self) -> dict[str, Any]:
         from connectors import cluster_identity  # noqa: PLC0415 - `dwcp --help` stays fast
@@ -51,11 +56,16 @@ class _RegionKafka(NamedTuple):
 
 
 class NodeInstead(NamedTuple):
-    """A node whose Kafka a command cannot reach. `remedy` says what would let it."""
+    """A node whose Kafka a command cannot reach. `remedy` says what would let it.
+
+    Attributes:
+        bootstrap: That Kafka's address, if only a login is missing.
+    """
 
     url: str
     credentials: dict[str, Any]
     remedy: str
+    bootstrap: str = ""
 
     def client(self) -> dict[str, Any]:
         """Raise ConfigError."""
@@ -83,11 +93,11 @@ def kafka_options(
         if region or url:
             if bootstrap or config_path:
                 raise click.UsageError("give --region or --url, or else --bootstrap or --config")
-            kafka = (region and _local(region)) or _kafka_of(
-                url or named_url(str(region)), credentials
-            )
+            kafka = _named(region, url, credentials)
         elif not (bootstrap or config_path or options.get(unless)):
             kafka = _in_use(options.get("region"), credentials)
+            if isinstance(kafka, _RegionKafka) and kafka.context:
+                options["region"] = kafka.region
         if can_ask_node and isinstance(kafka, NodeInstead):
             return command(*args, client=kafka, **options)
         client = kafka.client() if kafka else client_settings(bootstrap, config_path)
@@ -115,6 +125,28 @@ def kafka_options(
     return click.option("--bootstrap", help=text)(credential_options(wrapped))
 
 
+def tool_bootstrap(region: str, *, has_login: bool) -> str:
+    """Return the bootstrap servers of a context or local region, for one of Kafka's own tools.
+
+    Raises:
+        ConfigError: There is no such region, or the tool could not use its Kafka.
+    """
+    kafka = _named(region, None, dict.fromkeys(CREDENTIALS))
+    if isinstance(kafka, _RegionKafka) or (kafka.bootstrap and has_login):
+        return kafka.bootstrap
+    if kafka.bootstrap:
+        raise ConfigError("--region", region, "its Kafka needs a login: add --command-config FILE")
+    remedy = "its node reaches Kafka on its own host: give --bootstrap-server instead"
+    raise ConfigError("--region", region, remedy)
+
+
+def _named(
+    region: str | None, url: str | None, credentials: dict[str, Any]
+) -> _RegionKafka | NodeInstead:
+    """Return the Kafka that --region or --url names."""
+    return (region and _local(region)) or _kafka_of(url or named_url(str(region)), credentials)
+
+
 def _in_use(region: str | None, credentials: dict[str, Any]) -> _RegionKafka | NodeInstead | None:
     """Return the Kafka of the node that other commands would ask; None if there is no such node."""
     from dwcp.client.contexts import Contexts  # noqa: PLC0415 - `dwcp --help` stays fast
@@ -135,7 +167,24 @@ def _in_use(region: str | None, credentials: dict[str, Any]) -> _RegionKafka | N
     found = _kafka_of(url, credentials)
     if isinstance(found, _RegionKafka):
         progress_console.print(f"using Kafka at {found.bootstrap} (of the node {url})")
+        if region and region in contexts.saved and found.region != region:
+            _refuse_peer(region, found.region, url, credentials)
+            found = found._replace(context=region)
     return found
+
+
+def _refuse_peer(context: str, region: str, url: str, credentials: dict[str, Any]) -> None:
+    """Refuse a context that is named after one region, but leads to another.
+
+    The context `eu` may stand for the region eu-west. The context `us-east` may not, if that is a
+    peer: its address may have been moved in a failover.
+    """
+    from dwcp.client.http import get_json  # noqa: PLC0415 - `dwcp --help` stays fast
+
+    federation = asyncio.run(get_json(url, "/federation", node_access(credentials)))
+    if any(peer["region"] == context for peer in federation["peers"]):
+        remedy = f"this context leads to a node of {region}: correct it with `dwcp context add`"
+        raise ConfigError("--region", context, remedy)
 
 
 def _kafka_of(url: str, credentials: dict[str, Any]) -> _RegionKafka | NodeInstead:
@@ -145,18 +194,28 @@ def _kafka_of(url: str, credentials: dict[str, Any]) -> _RegionKafka | NodeInste
     config = asyncio.run(get_json(url, "/config", node_access(credentials)))
     kafka = config["kafka"]
     bootstrap: str = kafka["bootstrap"] or local_address(kafka["port"])
+    is_near = str(urlsplit(url).hostname).startswith(_LOOPBACK)
+    is_hidden = bootstrap.startswith(_LOOPBACK) and not is_near
     if kafka["client"]["security_protocol"] != "PLAINTEXT":
-        return NodeInstead(url, credentials, "this node's Kafka needs credentials: give --config")
-    if bootstrap.startswith(_LOOPBACK) and not str(urlsplit(url).hostname).startswith(_LOOPBACK):
+        remedy = "this node's Kafka needs credentials: give --config"
+        return NodeInstead(url, credentials, remedy, "" if is_hidden else bootstrap)
+    if is_hidden:
         remedy = f"this node reaches Kafka at {bootstrap}, on its own host: give --bootstrap"
         return NodeInstead(url, credentials, remedy)
     return _RegionKafka(config.get("region", ""), bootstrap, config["encryption"]["key_spaces"])
 
 
 def _local(region: str | None) -> _RegionKafka | None:
-    """Return the Kafka of a region that `dwcp up` started: the first, unless one is named."""
-    from dwcp.local import find_local, local_folder  # noqa: PLC0415 - `dwcp --help` stays fast
+    """Return the Kafka of a region that `dwcp up` started: the first, unless one is named.
 
+    While a context is in use, a saved one of that name goes first, as it does for nodes.
+    """
+    from dwcp.client.contexts import Contexts  # noqa: PLC0415 - `dwcp --help` stays fast
+    from dwcp.local import find_local, local_folder  # noqa: PLC0415
+
+    contexts = Contexts()
+    if contexts.current and region in contexts.saved:
+        return None
     regions = (find_local(local_folder()) or {"regions": []})["regions"]
     for local in regions:
         if not region or local["region"] == region:

@@ -28,13 +28,14 @@ Examples:
   dwcp kv get jobs/next
   dwcp kv get --prefix jobs/
   dwcp kv cas jobs/next 12 8     # only if its version is still 12
+  dwcp kv delete jobs/next
   dwcp kv dump --source eu-west --bootstrap kafka.us:9092 > keys.jsonl
   dwcp kv load keys.jsonl --region us-east
   dwcp kv locks
 """,
 )
 def kv() -> None:
-    """Get, put, dump and load linearizable keys; list locks."""
+    """Get, put, delete, dump and load linearizable keys; list locks."""
 
 
 @kv.command()
@@ -77,6 +78,14 @@ def cas(
     """Write VALUE to KEY if its version is EXPECTED; 0 means absent."""
     content = json_or_text(value)
     _do(name, url, access, lambda keys: keys.put(name, content, expected), as_json=as_json)
+
+
+@kv.command()
+@click.argument("name", metavar="KEY")
+@asks_node
+def delete(name: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
+    """Delete KEY, if it exists."""
+    _do(name, url, access, lambda keys: keys.put(name, None, None), as_json=as_json)
 
 
 @kv.command()

@@ -36,7 +36,7 @@ Examples:
   generate | dwcp produce --region eu-west --input - --json
 """
 )
-@click.option("--region", default="", help="Region to write to; fails on another region's cluster.")
+@click.option("--region", default="", help="Region or context; fails on another region's cluster.")
 @click.option("--input", "path", default="-", show_default=True, help="JSONL file, or - for stdin.")
 @click.option(
     "--diff-mib",

@@ -45,7 +45,7 @@ def topics() -> None:
 
 
 @topics.command()
-@click.option("--region", help="Region of this Kafka cluster.")
+@click.option("--region", help="Region of this Kafka cluster, or its context.")
 @click.option("--partition", type=click.IntRange(min=0), help="The stopped partition.")
 @click.option("--origin", help="Another region whose expired changes to skip.")
 @click.option("--offset", type=click.IntRange(min=0), help="Next offset to read from --origin.")
