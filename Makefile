@@ -147,6 +147,9 @@ bench-state: $(VENV)/.dev $(VENV)/.kernel ## A fleet through two regions, beside
 bench-overloads: $(VENV)/.dev $(VENV)/.kernel ## All features while one is overloaded: ARGS="readers burst --json".
 	@PYTHONPATH=clients/python $(BIN)/python -m benchmarks.overloads $(ARGS)
 
+bench-edge: $(VENV)/.dev $(VENV)/.kernel ## A region behind NAT, in network namespaces; needs root: ARGS="faults --json".
+	@PYTHONPATH=clients/python $(BIN)/python -m benchmarks.edge $(ARGS)
+
 bench-gossip: $(VENV)/.dev ## Convergence time and bytes by region count: ARGS="--regions 5 --json".
 	@$(BIN)/python -m benchmarks.gossip $(ARGS)
 

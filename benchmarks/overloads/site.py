@@ -92,7 +92,7 @@ class Site:
 
         A last put in each partition tells that, when it reaches the live queries.
         """
-        ends = [_id_in(partition) for partition in range(PARTITION_COUNT)]
+        ends = [id_in(partition, f"{ORIGIN}-end") for partition in range(PARTITION_COUNT)]
         count = self.model.documents.get(ends[0], {}).get("loads", 0) + 1
         marks = [self.model.put(entity, {"loads": count}) for entity in ends]
         await asyncio.to_thread(produce, self.regions.producer, STATE, [*messages, *marks])
@@ -124,8 +124,14 @@ class Site:
 @contextlib.asynccontextmanager
 async def running_site(commit: str | None) -> AsyncIterator[Site]:
     """Start one node in each region, with the code of a commit; None for this source tree."""
+    async with two_regions(1, PARTITION_COUNT, commit) as regions, site_of(regions) as site:
+        yield site
+
+
+@contextlib.asynccontextmanager
+async def site_of(regions: Regions) -> AsyncIterator[Site]:
+    """Connect the clients and live queries of regions that run."""
     async with contextlib.AsyncExitStack() as stack:
-        regions = await stack.enter_async_context(two_regions(1, PARTITION_COUNT, commit))
         clients = {
             name: await stack.enter_async_context(Client(url, retry_s=PATIENCE_S))
             for name, url in regions.cluster.urls.items()
@@ -154,6 +160,7 @@ async def patiently(holds: Callable[[], Awaitable[bool]], what: str) -> None:
     raise NodeError(f"{what}: not there after {PATIENCE_S} s")
 
 
-def _id_in(partition: int) -> str:
-    ids = (f"{LIVE}{ORIGIN}-end-{number}" for number in itertools.count())
+def id_in(partition: int, name: str) -> str:
+    """Return an id with that name, in a partition, which the live queries follow."""
+    ids = (f"{LIVE}{name}-{number}" for number in itertools.count())
     return next(one for one in ids if partition_of(one, PARTITION_COUNT) == partition)

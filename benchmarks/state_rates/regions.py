@@ -112,7 +112,7 @@ class Regions:
     def wrong_counts(self, written: Written) -> dict[str, int]:
         """Count the entities that differ from what was written, in each place that has some."""
         counts = {}
-        for region in (self.origin, self.peer):
+        for region in self.cluster.regions.values():
             counts[region.name] = written.wrong_count(_entities(region.url))
             published = _published(region.broker.bootstrap, self.partition_count)
             counts[f"{region.name} {MERGED}"] = written.wrong_count(published)

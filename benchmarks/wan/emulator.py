@@ -29,7 +29,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Literal, Self
+from typing import Any, BinaryIO, Final, Literal, Self
 
 from connectors.embedded.host import cache_folder
 
@@ -42,6 +42,7 @@ QUEUE_BYTES_MIN: Final = 64_000  # what the smallest home router has
 SOURCE: Final = Path(__file__).with_name("relay.c")
 _PEER_HOSTS: Final[dict[Side, int]] = {"a": 2, "b": 1}
 _CLONE_NEWNET: Final = 0x40000000
+_OWN_NAMESPACE: Final = Path("/proc/thread-self/ns/net")
 _FILES: Final = {"a": 60, "b": 61}  # as in relay.c
 
 
@@ -257,15 +258,8 @@ class EmulatedWan:
     def inside(self, side: Side) -> Iterator[None]:
         """Let this thread make its sockets in a namespace, until the end of the block."""
         assert self._relay is not None, "the emulator is not running"
-        with (
-            Path("/proc/thread-self/ns/net").open("rb") as here,
-            Path(f"/proc/{self._relay.pid}/fd/{_FILES[side]}").open("rb") as there,
-        ):
-            _set_namespace(there.fileno())
-            try:
-                yield
-            finally:
-                _set_namespace(here.fileno())
+        with Path(f"/proc/{self._relay.pid}/fd/{_FILES[side]}").open("rb") as there, entered(there):
+            yield
 
     def socket(self, side: Side, kind: int = socket.SOCK_STREAM) -> socket.socket:
         """Make a socket of a namespace; it stays there, whoever uses it."""
@@ -321,6 +315,25 @@ def compile_relay() -> Path:
             raise WanError(f"cc refused relay.c: {done.stderr.strip()[:500]}")
         made.replace(program)
     return program
+
+
+@contextlib.contextmanager
+def entered(namespace: BinaryIO) -> Iterator[None]:
+    """Keep this thread in a network namespace, until the end of the block."""
+    with _OWN_NAMESPACE.open("rb") as here:
+        _set_namespace(namespace.fileno())
+        try:
+            yield
+        finally:
+            _set_namespace(here.fileno())
+
+
+def new_namespace() -> BinaryIO:
+    """Make a network namespace, which lives as long as this file or a process in it."""
+    with _OWN_NAMESPACE.open("rb") as here, entered(here):
+        if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET) != 0:
+            raise OSError(ctypes.get_errno(), "unshare")
+        return _OWN_NAMESPACE.open("rb")
 
 
 def _set_namespace(file: int) -> None:

@@ -8,7 +8,7 @@ import time
 from collections.abc import Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from benchmarks.wan.emulator import A_ADDRESS, B_ADDRESS, EmulatedWan, Side
 from connectors.embedded.broker import KafkaBroker
@@ -22,23 +22,43 @@ from streams.monitoring.histogram import Histogram
 T = TypeVar("T")
 
 
-class WanRegion:
-    """One region. A network namespace belongs to a thread, so each region has its own loop."""
+class TwoSides(Protocol):
+    """Two network namespaces, such as those of an `EmulatedWan`."""
 
-    def __init__(self, wan: EmulatedWan, name: Side, folder: Path) -> None:
-        self.name = name
-        self.broker = KafkaBroker(folder / name / "kafka", port=free_port())
-        host = A_ADDRESS if name == "a" else B_ADDRESS
-        self.node = NodeProcess(f"{name}-1", folder / name / "node", host=host)
-        self._certs = folder / "certs"
+    def inside(self, side: Side) -> contextlib.AbstractContextManager[None]:
+        """Keep this thread in one."""
+
+
+class SideLoop:
+    """An event loop on one side. It has a thread, because a network namespace belongs to one."""
+
+    def __init__(self, sides: TwoSides, side: Side) -> None:
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
-        with wan.inside(name):
+        with sides.inside(side):
             self._thread.start()
 
     def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
-        """Run a coroutine inside the region."""
+        """Run a coroutine there."""
         return asyncio.run_coroutine_threadsafe(work, self._loop)
+
+    def close(self) -> None:
+        """Stop the loop."""
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+        self._loop.close()
+
+
+class WanRegion(SideLoop):
+    """One region, whose node listens at its end of the WAN, or at `host`."""
+
+    def __init__(self, sides: TwoSides, name: Side, folder: Path, host: str = "") -> None:
+        super().__init__(sides, name)
+        self.name = name
+        self.broker = KafkaBroker(folder / name / "kafka", port=free_port())
+        host = host or (A_ADDRESS if name == "a" else B_ADDRESS)
+        self.node = NodeProcess(f"{name}-1", folder / name / "node", host=host)
+        self._certs = folder / "certs"
 
     def get(self, path: str) -> dict[str, Any]:
         """Ask the node."""
@@ -88,9 +108,7 @@ class WanRegion:
         """Stop the node, the broker and the loop."""
         self.submit(self.node.stop()).result()
         self.submit(self.broker.stop()).result()
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join()
-        self._loop.close()
+        super().close()
 
 
 def latency_counts(status: Mapping[str, Any]) -> list[int]:
@@ -111,20 +129,25 @@ def wan_regions(
     wan: EmulatedWan, settings: Mapping[str, Any] | None = None
 ) -> Iterator[tuple[WanRegion, WanRegion]]:
     """Run the regions `a` and `b`."""
-
-    async def start(region: WanRegion, peer: WanRegion) -> None:
-        await region.broker.start()
-        await region.restart_node(peer, settings or {})
-
     with (
         tempfile.TemporaryDirectory(prefix="dwcp-wan-") as folder,
         contextlib.closing(WanRegion(wan, "a", Path(folder))) as a,
         contextlib.closing(WanRegion(wan, "b", Path(folder))) as b,
     ):
-        authority = Authority(Path(folder) / "certs")
-        authority.init("wan")
-        for region in (a, b):
-            authority.issue(region.name)
-        for started in (a.submit(start(a, b)), b.submit(start(b, a))):
-            started.result()
+        start_regions(a, b, Path(folder), settings or {})
         yield a, b
+
+
+def start_regions(a: WanRegion, b: WanRegion, folder: Path, settings: Mapping[str, Any]) -> None:
+    """Issue their certificates, and start them as each other's peers."""
+
+    async def start(region: WanRegion, peer: WanRegion) -> None:
+        await region.broker.start()
+        await region.restart_node(peer, settings)
+
+    authority = Authority(folder / "certs")
+    authority.init("wan")
+    for region in (a, b):
+        authority.issue(region.name)
+    for started in (a.submit(start(a, b)), b.submit(start(b, a))):
+        started.result()

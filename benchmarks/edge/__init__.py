@@ -1,0 +1,1 @@
+"""A region behind NAT, in network namespaces: its recovery from faults, and its backlog's rate."""
