@@ -92,7 +92,10 @@ def _refused(region: str, relay: str, ours: str) -> Problem:
 
 
 def _how_to_admit(region: str) -> str:
-    return f"if it belongs here, run `dwcp federation join {region} HOST:PORT`"
+    return (
+        f"if it belongs here, run `dwcp federation join {region} HOST:PORT`, with {DIALS_IN} for "
+        "the address if it cannot be dialled"
+    )
 
 
 def _overrides(peers: Peers) -> Iterator[Problem]:

@@ -11,11 +11,13 @@ from schemas.levels import LOWEST_LEVEL
 from schemas.partitioning import partition_of
 from streams.links.io.callbacks import Callbacks
 from tests.harness.cli import typed
+from tests.harness.erasures import erase, finished
 from tests.harness.simulated.nodes.balancer import Balancer, Policy
 from tests.harness.simulated.nodes.kafka import empty_kafka
 from tests.harness.simulated.nodes.nat import Nat, certify
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
 from tests.harness.waiting import pause_s
+from tests.harness.web_node import encrypted, web_world
 
 PARTITION_COUNT = 2
 KEYS = {partition_of(key, PARTITION_COUNT): key for key in "abcdefgh"}.values()
@@ -24,9 +26,9 @@ RARE = Timers.BESIDE_STATE
 
 
 @contextlib.asynccontextmanager
-async def behind_nat(names=("hub", "edge"), settings=SETTINGS, **options):
+async def behind_nat(names=("hub", "edge"), settings=SETTINGS, rare=RARE, **options):
     """All regions but the hub can only dial out. None may ever be dialled."""
-    async with World(names, settings=settings, rare=RARE, delay_ms=50, **options) as world:
+    async with World(names, settings=settings, rare=rare, delay_ms=50, **options) as world:
         certify(world)
         world.nats = {region.name: Nat(region) for region in world if region.name != "hub"}
         yield world
@@ -67,12 +69,16 @@ async def change(region, command, peer, **fields):
 
 
 async def test_both_directions_work_and_a_forgotten_mapping_costs_seconds():
-    async with behind_nat() as world:
+    async with behind_nat(rare=RARE & ~Timers.CONSOLE) as world:
         await world.start()
         await exchange_all(world)
         world.nats["edge"].forget()
         assert 4 < await exchange_all(world) < 9
         await assert_healthy(world)
+        for region, other in (("hub", "edge"), ("edge", "hub")):
+            overview = await world[region].node.read("/overview")
+            shown = {(link["from"], link["to"]): link["state"] for link in overview["links"]}
+            assert (overview["health"], shown[region, other]) == ("ok", "up")
         (peer,) = (await world["hub"].node.read("/federation"))["peers"]
         assert peer["links"] == [{"address": DIALS_IN, "state": "up", "error": ""}]
         assert world.nats["edge"].open_count == 10  # two sessions with four data streams each
@@ -155,6 +161,8 @@ async def test_a_region_gets_data_only_while_it_is_named():
             assert world.nats["edge"].open_count <= 1  # an attempt
 
         await assert_gets_nothing("early")
+        assert DIALS_IN in (await problems(hub.node))["region_unlisted"]["remedy"]
+        assert DIALS_IN in (await problems(edge.node))["link_refused"]["remedy"]
         assert (await change(hub, "join", "edge", addresses=[DIALS_IN]))[0] == 200
         await exchange_all(world)
         await change(hub, "leave", "edge")
@@ -170,6 +178,16 @@ async def test_a_region_gets_data_only_while_it_is_named():
 
 
 @pytest.mark.long
+async def test_an_address_that_was_made_up_is_pointed_at_the_mark():
+    async with behind_nat() as world:
+        hub, edge = world
+        edge.listed = ["127.0.9.1:7400"]
+        await world.start()
+        await pause_s(3)
+        assert "write dials-in in place of" in (await problems(hub.node))["link_down"]["remedy"]
+
+
+@pytest.mark.long
 async def test_residency_binds():
     async with behind_nat() as world:
         hub, edge = world
@@ -179,6 +197,24 @@ async def test_residency_binds():
         await hub.node.post("/state", {"changes": changes})
         await pause_s(10)
         assert [row["entity"] for row in await edge.node.lines("/state")] == ["beds/1"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("writer", "eraser"), [("hub", "edge"), ("edge", "hub")])
+async def test_an_erasure_reaches_the_other_side(tmp_path, writer, eraser):
+    async with web_world(["hub", "edge"]) as world:
+        certify(world)
+        nat = Nat(world["edge"])
+        for region in world:
+            region.configure(**encrypted(tmp_path, "patients"))
+        await world.start()
+        await world[writer].node.write({"entity": "patients/1", "document": {"name": "Ann"}})
+        await world.until(lambda: world[eraser].shown("patients/1"), 10, "the patient")
+
+        await erase(world[eraser].node, "patients/1")
+        await finished(world)
+        assert [region.shown("patients/1") for region in world] == [None, None]
+        assert nat.dropped_count == 0
 
 
 async def test_a_plain_region_refuses_the_mark():

@@ -11,6 +11,7 @@ from streams.state.repair import packing, refiller, taker
 from streams.state.repair.progress import Cause
 from tests.harness.residency_model import Written
 from tests.harness.simulated.aged import Aged
+from tests.harness.simulated.nodes.nat import Nat, certify
 from tests.harness.simulated.topology import enter, simulated
 from tests.harness.virtual_time import OWNER
 from tests.harness.web_node import encrypted
@@ -59,6 +60,20 @@ async def test_a_region_of_two_nodes_is_added_under_writes(wire, rules, is_old):
         await world.sleep(0.3)
 
     await world.agree(wire, "abn")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("edge", "na", ids=["taker", "giver"])
+@simulated
+async def test_state_is_transferred_if_one_side_can_only_dial_out(wire, edge):
+    world = await enter(Aged(MESH, ONLY_TO_NEW))
+    certify(world)
+    nat = Nat(world[edge])
+    await world.age()
+    await world.start("n")
+
+    await world.agree(wire, "abn")
+    assert nat.dropped_count == 0
 
 
 @pytest.mark.long

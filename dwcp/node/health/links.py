@@ -22,7 +22,7 @@ from transport.session.handshake import UNLISTED
 REFUSED_SHARE: Final = 0.05  # of units
 _JOIN_THERE: Final = (
     "if this region belongs there, run that command in the peer, with the address of this "
-    "region's links; otherwise remove the peer from `peers`"
+    f"region's links, or {DIALS_IN} if it cannot be dialled; otherwise remove the peer from `peers`"
 )
 
 
@@ -53,7 +53,8 @@ def link_problems(
         kind = ProblemKind.LINK_REFUSED if status.state == "refused" else ProblemKind.LINK_DOWN
         breaks = (link_with(peer),) if peer in callers else (link_with(peer), state_of(peer))
         cause = f"{peer}: {status.error or status.state}"
-        yield Problem("links", kind, severity, cause, _remedy(status), breaks=breaks)
+        remedy = _remedy(status, is_calling=peer in callers)
+        yield Problem("links", kind, severity, cause, remedy, breaks=breaks)
     for route in routes:
         if route.reason is None:
             continue
@@ -70,7 +71,7 @@ def link_problems(
             yield Problem("encoding", ProblemKind.UNITS_REFUSED, Severity.DEGRADED, cause)
 
 
-def _remedy(status: SenderStatus | ReceiverStatus) -> str:
+def _remedy(status: SenderStatus | ReceiverStatus, *, is_calling: bool) -> str:
     """Return what to do about a link that is not up; empty for the usual remedy."""
     if status.state == "refused":
         return _JOIN_THERE if status.refusal == UNLISTED else ""
@@ -78,6 +79,11 @@ def _remedy(status: SenderStatus | ReceiverStatus) -> str:
         return (
             f"see `dwcp status` in {status.peer}. Its `peers` must have this region's address: if "
             f"it has {DIALS_IN} too, both wait for each other"
+        )
+    if is_calling:
+        return (
+            "it reaches this region, so check its address in `peers`, and the firewall. If it can "
+            f"only dial out, write {DIALS_IN} in place of its address"
         )
     return ""
 

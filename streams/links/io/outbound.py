@@ -213,8 +213,8 @@ class OutboundLink:
             return True
 
     async def _pump_control(self, wire: Wire) -> None:
-        session = self.session
-        with first_contact(self.status.address, lambda: session.is_established):
+        session, links = self.session, self._outgoing.links
+        with first_contact(self.status.address, lambda: session.is_established or links.dials_in):
             try:
                 await pump_control(session, wire, session.receive_control, self._handle)
             except PeerRefusedError as error:

@@ -110,7 +110,7 @@ async def test_an_impossible_host_name_is_shown_as_down(pair, host):
 
 
 async def test_a_sender_shows_an_unexpected_error_and_tries_again(pair):
-    with patch("streams.links.io.outbound.dial", side_effect=KeyError("Ann-4711")):
+    with patch("transport.aio.node_finder.dial", side_effect=KeyError("Ann-4711")):
         await pair.join("new")
     (sender,) = pair.senders.senders
     assert sender.status.state == "down"
