@@ -18,6 +18,7 @@ from schemas.errors import (
     MalformedEventError,
     StampTooOldError,
 )
+from schemas.kernel.reference import ZEROED_DIGITS
 from schemas.kernel.selection import kernel
 
 ENTITY_ID_BYTES_MAX: Final = 1_024
@@ -37,7 +38,6 @@ REROUTED: Final = "+rerouted"
 """Stands before those two in the copy of a misplaced change, unless that was late itself."""
 AMOUNT_MAX: Final = 1 << 53  # JSON readers hold whole numbers up to it, and no sum overflows
 _LONG_MAX: Final = (1 << 63) - 1
-ZEROED_DIGITS: Final = bytes.maketrans(b"123456789", b"0" * 9)
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
 _DOUBLE_DIGITS: Final = b"0" * 309  # an integer with fewer is within the range of a double
 _SAMPLE_STEP: Final = 51

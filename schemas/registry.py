@@ -183,6 +183,20 @@ def decode_event(data: bytes) -> tuple[str, Record]:
         MalformedEventError: No single-object header, or bytes that do not decode.
         UnknownSchemaError: A fingerprint that no kept schema has.
     """
+    return kernel.read_event(_unresolved_layouts(), data) or _decode_event(data)
+
+
+@functools.cache
+def _unresolved_layouts() -> dict[bytes, tuple[str, Layout]]:
+    """Return the name and layout of each event that is read as it was written, by its header."""
+    return {
+        header: (name, _layout(writer))
+        for header, (name, writer, reader) in written().items()
+        if reader is None
+    }
+
+
+def _decode_event(data: bytes) -> tuple[str, Record]:
     header = data[:HEADER_BYTES]
     found = written().get(header)
     if found is None:

@@ -521,31 +521,62 @@ static bool get_span(const u8 **at, const u8 *end, const char **start, i64 *size
     return true;
 }
 
-static PyObject *get_bytes(const u8 **at, const u8 *end, bool is_nullable) {
+static PyObject *get_bytes(const u8 **at, const u8 *end) {
     const char *start;
     i64 size;
     if (!get_span(at, end, &start, &size)) return NULL;
-    if (size < 0 && is_nullable) return Py_NewRef(Py_None);
-    return PyBytes_FromStringAndSize(start, size < 0 ? 0 : size);
+    return size < 0 ? Py_NewRef(Py_None) : PyBytes_FromStringAndSize(start, size);
 }
 
-static PyObject *get_headers(const u8 **at, const u8 *end) {
-    i64 count, size;
+/* What holds only bytes, text and numbers is in no cycle, so the collector need not visit it. */
+static PyObject *untracked(PyObject *tuple) {
+    if (tuple) PyObject_GC_UnTrack(tuple);
+    return tuple;
+}
+
+enum { SHARED_HEADERS = 8 };
+
+/* The last header at some index. Most records repeat it, or its name, and then share the object. */
+typedef struct {
+    PyObject *pair; /* borrowed from an earlier record */
+    const char *name, *value;
+    i64 name_size, value_size;
+} Header;
+
+static inline bool is_same(const char *left, i64 left_size, const char *right, i64 right_size) {
+    return left_size == right_size && (left_size <= 0 || !memcmp(left, right, left_size));
+}
+
+static PyObject *get_header(const u8 **at, const u8 *end, Header *last) {
+    Header new;
+    if (!get_span(at, end, &new.name, &new.name_size) || new.name_size < 0 ||
+        !get_span(at, end, &new.value, &new.value_size))
+        return NULL;
+    bool has_name = last->pair && is_same(new.name, new.name_size, last->name, last->name_size);
+    if (has_name && is_same(new.value, new.value_size, last->value, last->value_size))
+        return Py_NewRef(last->pair);
+    PyObject *pair[2] = {has_name ? Py_NewRef(PyTuple_GetItem(last->pair, 0))
+                                  : PyUnicode_DecodeUTF8(new.name, new.name_size, NULL)};
+    if (!pair[0]) return NULL;
+    pair[1] = PyBytes_FromStringAndSize(new.value, new.value_size < 0 ? 0 : new.value_size);
+    new.pair = untracked(tuple_of(2, pair));
+    *last = new;
+    return new.pair;
+}
+
+static PyObject *get_headers(const u8 **at, const u8 *end, Header *last) {
+    i64 count;
     if (!get_varint(at, end, &count) || count < 0 || count > end - *at) return NULL;
     PyObject *headers = PyTuple_New(count);
     for (i64 n = 0; headers && n < count; n++) {
-        const char *name;
-        PyObject *pair[2] = {NULL, NULL}, *header;
-        if (get_span(at, end, &name, &size) && size >= 0 &&
-            (pair[0] = PyUnicode_DecodeUTF8(name, size, NULL)))
-            pair[1] = get_bytes(at, end, false);
-        if (pair[0] && (header = tuple_of(2, pair))) PyTuple_SetItem(headers, n, header);
+        PyObject *header = get_header(at, end, &last[n % SHARED_HEADERS]);
+        if (header) PyTuple_SetItem(headers, n, header);
         else Py_CLEAR(headers);
     }
-    return headers;
+    return count ? untracked(headers) : headers;
 }
 
-static PyObject *get_record(const u8 **next, const Batch *batch, PyTypeObject *type) {
+static PyObject *get_record(const u8 **next, const Batch *batch, PyTypeObject *type, Header *last) {
     i64 length, time_delta, offset_delta;
     if (!get_varint(next, batch->records_end, &length) || length < 1 ||
         length > batch->records_end - *next || **next)
@@ -558,14 +589,14 @@ static PyObject *get_record(const u8 **next, const Batch *batch, PyTypeObject *t
                                                   : batch->first_time_ms + time_delta;
     PyObject *fields[5] = {PyLong_FromLongLong(batch->base_offset + offset_delta),
                            PyLong_FromLongLong(time_ms)};
-    if ((fields[2] = get_bytes(&at, end, true)) && (fields[3] = get_bytes(&at, end, true)))
-        fields[4] = get_headers(&at, end);
+    if ((fields[2] = get_bytes(&at, end)) && (fields[3] = get_bytes(&at, end)))
+        fields[4] = get_headers(&at, end, last);
     if (at != end) Py_CLEAR(fields[4]);
     PyObject *values = tuple_of(5, fields), *arguments = values ? tuple_of(1, &values) : NULL;
     if (!arguments) return NULL;
     PyObject *record = ((newfunc)PyType_GetSlot(&PyTuple_Type, Py_tp_new))(type, arguments, NULL);
     Py_DECREF(arguments);
-    return record;
+    return untracked(record);
 }
 
 static PyObject *unpack(PyObject *module, PyObject *args) {
@@ -577,11 +608,12 @@ static PyObject *unpack(PyObject *module, PyObject *args) {
         Batch batch = read_header(plain.buf);
         batch.records_end = (const u8 *)plain.buf + plain.len;
         const u8 *at = batch.records;
+        Header last[SHARED_HEADERS] = {0};
         if (batch.magic == MAGIC && is_near(batch.base_offset) && is_near(batch.first_time_ms) &&
             batch.record_count >= 0)
             records = PyList_New(0);
         for (i64 n = 0; records && n < batch.record_count; n++) {
-            PyObject *record = get_record(&at, &batch, type);
+            PyObject *record = get_record(&at, &batch, type, last);
             if (!record || PyList_Append(records, record)) Py_CLEAR(records);
             Py_XDECREF(record);
         }
@@ -610,7 +642,7 @@ static bool add_bytes(u8 *to, i64 *size, PyObject *bytes) {
 }
 
 static inline bool is_tuple_of(PyObject *object, Py_ssize_t count) {
-    return PyTuple_Check(object) && PyTuple_Size(object) == count;
+    return (PyTuple_CheckExact(object) || PyTuple_Check(object)) && Py_SIZE(object) == count;
 }
 
 /* Key, value and headers of a `NewRecord`. */
@@ -685,6 +717,41 @@ static PyObject *batch_sizes(PyObject *module, PyObject *records) {
     return sizes ? sizes : give_up();
 }
 
+static inline bool add_length(i64 *size, PyObject *bytes) {
+    if (PyBytes_CheckExact(bytes)) *size += Py_SIZE(bytes);
+    return PyBytes_CheckExact(bytes) || bytes == Py_None;
+}
+
+/* Of a `NewRecord`, or of a `LogRecord`, which has two numbers before the key; -1 if unusual. */
+static i64 content_size(PyObject *record) {
+    int key_at = is_tuple_of(record, 4) ? 0 : is_tuple_of(record, 5) ? 2 : -1;
+    if (key_at < 0) return -1;
+    PyObject *headers = PyTuple_GetItem(record, key_at + 2);
+    i64 size = 0;
+    if (!PyTuple_CheckExact(headers) || !add_length(&size, PyTuple_GetItem(record, key_at)) ||
+        !add_length(&size, PyTuple_GetItem(record, key_at + 1)))
+        return -1;
+    for (i64 n = 0; n < Py_SIZE(headers); n++) {
+        PyObject *header = PyTuple_GetItem(headers, n);
+        if (!is_tuple_of(header, 2) || !PyUnicode_CheckExact(PyTuple_GetItem(header, 0)) ||
+            !add_length(&size, PyTuple_GetItem(header, 1)))
+            return -1;
+        size += PyUnicode_GetLength(PyTuple_GetItem(header, 0));
+    }
+    return size;
+}
+
+static PyObject *content_sizes(PyObject *module, PyObject *records) {
+    PyObject *sizes = PyTuple_Check(records) ? PyList_New(PyTuple_Size(records)) : NULL;
+    for (i64 n = 0; sizes && n < Py_SIZE(records); n++) {
+        i64 size = content_size(PyTuple_GetItem(records, n));
+        PyObject *number = size < 0 ? NULL : PyLong_FromLongLong(size);
+        if (number) PyList_SetItem(sizes, n, number);
+        else Py_CLEAR(sizes);
+    }
+    return sizes ? sizes : give_up();
+}
+
 /* Checksums, and the module. */
 
 static PyObject *seal(PyObject *module, PyObject *args) {
@@ -724,6 +791,7 @@ static PyObject *crc_of_difference(PyObject *module, PyObject *args) {
 
 static PyMethodDef functions[] = {
     {"batch_sizes", batch_sizes, METH_O, NULL},
+    {"content_sizes", content_sizes, METH_O, NULL},
     {"crc32c", crc32c, METH_O, NULL},
     {"crc_of_difference", crc_of_difference, METH_VARARGS, NULL},
     {"cut", cut, METH_VARARGS, NULL},

@@ -4,8 +4,9 @@ The kernel knows no codec. It reads and writes expanded batches: their records a
 their header names the codec. Only a result without a codec has a checksum. `cut`, `join` and `seal`
 do not verify the old one; their caller does.
 
-`batch_sizes`, `pack` and `unpack` are shortcuts, which only the compiled kernel takes, and only for
-usual input. On None their caller asks aiokafka, with which tests compare them.
+`batch_sizes`, `content_sizes`, `pack` and `unpack` are shortcuts, which only the compiled kernel
+takes, and only for usual input. On None their caller asks aiokafka or the records themselves, with
+which tests compare them.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -38,6 +39,7 @@ from connectors.kernel.layout import (
 
 __all__ = [
     "batch_sizes",
+    "content_sizes",
     "crc32c",
     "crc_of_difference",
     "cut",
@@ -68,6 +70,11 @@ def crc32c(data: Buffer, /) -> int:
 
 def batch_sizes(_records: tuple[object, ...], /) -> list[int] | None:
     """Return for each `NewRecord` an upper bound of a batch with only that one."""
+    return None
+
+
+def content_sizes(_records: tuple[object, ...], /) -> list[int] | None:
+    """Return the `size_bytes` of each `NewRecord` or `LogRecord`."""
     return None
 
 

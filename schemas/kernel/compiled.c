@@ -152,6 +152,24 @@ static PyObject *read_datum(PyObject *module, PyObject *const *args, Py_ssize_t 
     return datum ? Py_BuildValue("Nn", datum, (Py_ssize_t)(in.at - (const u8 *)data)) : give_up();
 }
 
+enum { HEADER_BYTES = 10 };
+
+static PyObject *read_event(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    char *data;
+    Py_ssize_t size;
+    if (count != 2 || PyBytes_AsStringAndSize(args[1], &data, &size) || size < HEADER_BYTES)
+        return give_up();
+    PyObject *header = PyBytes_FromStringAndSize(data, HEADER_BYTES);
+    PyObject *named = header ? PyDict_GetItemWithError(args[0], header) : NULL;
+    Py_XDECREF(header);
+    if (!named) return give_up();
+    Input in = {(const u8 *)data + HEADER_BYTES, (const u8 *)data + size};
+    PyObject *datum = get(&in, item(item(named, 1), 0));
+    PyObject *event = datum && in.at == in.end ? PyTuple_Pack(2, item(named, 0), datum) : NULL;
+    Py_XDECREF(datum);
+    return event ? event : give_up();
+}
+
 /* Writing Avro. */
 
 typedef struct {
@@ -373,6 +391,22 @@ static PyObject *is_plain_object(PyObject *module, PyObject *text) {
                            pass_space(at) == (const u8 *)bytes + size);
 }
 
+enum { LONG_DIGITS = 19 };
+
+/* So many digits in a row cover one of every so many bytes, so most bytes are passed over. */
+static PyObject *has_long_number(PyObject *module, PyObject *text) {
+    char *bytes;
+    Py_ssize_t size;
+    if (PyBytes_AsStringAndSize(text, &bytes, &size)) return NULL;
+    for (Py_ssize_t start = 0; start + LONG_DIGITS <= size;) {
+        Py_ssize_t at = start + LONG_DIGITS;
+        while (at > start && is_digit(bytes[at - 1])) at--;
+        if (at == start) return Py_NewRef(Py_True);
+        start = at;
+    }
+    return Py_NewRef(Py_False);
+}
+
 /* Writing JSON. No Python code runs meanwhile, so borrowed references stay valid. */
 
 static inline bool dump_byte(Output *out, char byte) { return put_raw(out, &byte, 1); }
@@ -489,10 +523,12 @@ static PyObject *murmur2(PyObject *module, PyObject *key) {
 
 static PyMethodDef functions[] = {
     {"dump_plain", dump_plain, METH_O, NULL},
+    {"has_long_number", has_long_number, METH_O, NULL},
     {"is_plain_object", is_plain_object, METH_O, NULL},
     {"murmur2", murmur2, METH_O, NULL},
     {"read", (PyCFunction)(void (*)(void))read_datum, METH_FASTCALL, NULL},
     {"read_usual", (PyCFunction)(void (*)(void))read_datum, METH_FASTCALL, NULL},
+    {"read_event", (PyCFunction)(void (*)(void))read_event, METH_FASTCALL, NULL},
     {"write", (PyCFunction)(void (*)(void))write_datum, METH_FASTCALL, NULL},
     {"write_usual", (PyCFunction)(void (*)(void))write_datum, METH_FASTCALL, NULL},
     {NULL, NULL, 0, NULL},

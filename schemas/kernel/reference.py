@@ -11,6 +11,7 @@ import fastavro
 
 from schemas.kernel.layout import Layout
 
+ZEROED_DIGITS = bytes.maketrans(b"123456789", b"0" * 9)
 _M = 0x5BD1E995
 _SEED = 0x9747B28C
 _MASK = 0xFFFFFFFF
@@ -21,6 +22,16 @@ def read(layout: Layout, data: bytes, start: int, /) -> tuple[Any, int]:
     source = io.BytesIO(data)
     source.seek(start)
     return fastavro.schemaless_reader(source, layout.schema, None), source.tell()
+
+
+def read_event(
+    _layouts: dict[bytes, tuple[str, Layout]], _data: bytes, /
+) -> tuple[str, Any] | None:
+    """Return the name and datum of an event whose header has a layout; None leaves it to `read`.
+
+    Only the compiled kernel takes this shortcut, and only if no byte follows the datum.
+    """
+    return None
 
 
 def write(layout: Layout, header: bytes, datum: Any, /) -> bytes:
@@ -49,6 +60,11 @@ def is_plain_object(_text: bytes, /) -> bool:
     would cost more than it saves.
     """
     return False
+
+
+def has_long_number(text: bytes, /) -> bool:
+    """Tell whether a text has 19 digits in a row, as every integer beyond 64 bits has."""
+    return b"0" * 19 in text.translate(ZEROED_DIGITS)
 
 
 def dump_plain(_value: object, /) -> str | None:

@@ -92,7 +92,9 @@ def assert_same_results(compiled, dice):
     strange = random_datum(layout.root, dice, 0.05)
     if (encoded := compiled.write(layout, b"", strange)) is not None:
         assert encoded == reference.write(layout, b"", strange)
+    assert _assert_event(compiled, layout, data[4:])
     for data_ in (damaged(data, dice) for _ in range(5)):
+        _assert_event(compiled, layout, data_[4:])
         if (decoded := compiled.read(layout, data_, 4)) is not None:
             assert repr(decoded) == repr(reference.read(layout, data_, 4))
 
@@ -102,10 +104,21 @@ def assert_same_results(compiled, dice):
         for candidate in (text, damaged(text, dice)):
             if compiled.is_plain_object(candidate):
                 _assert_plain(candidate)
+            assert compiled.has_long_number(candidate) == reference.has_long_number(candidate)
             assert compiled.murmur2(candidate) == reference.murmur2(candidate)
 
     if (dumped := compiled.dump_plain(strange)) is not None:
         assert dumped == json.dumps(strange, ensure_ascii=False, separators=(",", ":"))
+
+
+def _assert_event(compiled, layout, body):
+    layouts_, header = {b"ten bytes!": ("Name", layout)}, b"ten bytes!"
+    assert compiled.read_event(layouts_, header[:-1] + b"?" + body) is None
+    assert compiled.read_event(layouts_, header[:-1]) is None
+    if event := compiled.read_event(layouts_, header + body):
+        datum, end = reference.read(layout, body, 0)
+        assert (repr(event), end) == (repr(("Name", datum)), len(body))
+    return event
 
 
 def _assert_plain(text):

@@ -162,17 +162,21 @@ def _assert_unpacks_as_aiokafka(compiled, plain):
         expected = read_records(HEADER.pack(*header) + plain[HEADER_BYTES:])
         assert records == [r._replace(headers=plain_headers(r.headers)) for r in expected]
         assert {*map(type, records)} <= {LogRecord}
+        assert compiled.content_sizes(tuple(records)) == [record.size_bytes for record in records]
 
 
 def _assert_packs_as_aiokafka(compiled, dice):
     def content():
         return dice.choice((None, dice.randbytes(dice.choice((0, 1, 63, 64, 300, 9_000)))))
 
+    def header():
+        return dice.choice(("", "a", "b", "é" * 40)), dice.choice((b"1", b"2", content()))
+
     records = tuple(
         NewRecord(
             content(),
             content(),
-            tuple((dice.choice(("", "a", "é" * 40)), content()) for _ in range(dice.randrange(3))),
+            tuple(header() for _ in range(dice.choice((0, 1, 2, 2, 10)))),
             dice.choice((None, 0, 5, 1 << 41, 1 << 61)),
         )
         for _ in range(dice.choice((1, 2, 70)))
@@ -182,8 +186,12 @@ def _assert_packs_as_aiokafka(compiled, dice):
     assert batch == build_batch(timed)
     assert compiled.batch_sizes(records) == [*map(batch_bytes, records)]
     assert len(compiled.unpack(batch, LogRecord)) == len(records)
+    _assert_unpacks_as_aiokafka(compiled, batch)
+    plain = tuple(record._replace(headers=plain_headers(record.headers)) for record in records)
+    assert compiled.content_sizes(plain) == [record.size_bytes for record in plain]
     unusual = dice.choice(({"key": "a"}, {"headers": [("a", b"")]}, {"headers": ((b"a", b""),)}))
     assert compiled.pack((*records, records[0]._replace(**unusual)), 7) is None
+    assert compiled.content_sizes((*records, records[0]._replace(**unusual))) is None
     assert (
         compiled.pack((records[0]._replace(record_time_ms=dice.choice((-1, 1 << 64))),), 7) is None
     )

@@ -185,6 +185,7 @@ async def test_an_upgraded_node_loses_nothing_of_what_waited(
     monkeypatch.setattr(
         registry, "written", lambda: {h: v for h, v in known.items() if h != header}
     )
+    monkeypatch.setattr(registry, "_unresolved_layouts", dict)
     append(site, newer)
     append(site, event(put("e", "{}")))
     await site.fold()

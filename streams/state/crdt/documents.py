@@ -6,16 +6,15 @@ from typing import Any, Final
 
 import orjson
 
-from schemas.changes import ZEROED_DIGITS
+from schemas.kernel.selection import kernel
 
-_LONG_NUMBER: Final = b"0" * 19  # orjson rounds integers beyond 64 bits
 _SEARCHED_NAMES_MAX: Final = 16  # for more, parsing is quicker
 
 
 def parse_value(text: str) -> Any:
     """Return checked JSON text as a fresh value."""
     data = text.encode()
-    is_long = _LONG_NUMBER in data.translate(ZEROED_DIGITS)
+    is_long = kernel.has_long_number(data)  # orjson rounds integers beyond 64 bits
     return json.loads(text) if is_long else orjson.loads(data)
 
 
