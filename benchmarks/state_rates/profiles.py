@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 import signal
 import sys
 from collections import Counter
@@ -13,11 +14,21 @@ from benchmarks.state_rates.tools import tool
 
 SAMPLES_PER_S: Final = 200
 FUNCTIONS_SHOWN: Final = 12
+KINDS: Final = {
+    "merging": r"state/(crdt|rules)/|schemas/(changes|patching|lifetimes)",
+    "bytes": r"transport/hde/|compression\.py|ssl\.py|asyncio/streams|producer/batches\.py",
+    "between stages": r"streams/state/|schemas/|connectors/(log|records|batches)|batch_delivery",
+    "requests and frames": r"connectors/|aiokafka/|transport/",
+    "the loop and its threads": r"asyncio/|concurrent/|threading\.py|selectors\.py",
+    "the garbage collector": r"node/heap\.py",
+    "the rest": r"",
+}
+"""The kind of work in a sample is the first that matches the file of its innermost frame."""
 
 
 @contextlib.asynccontextmanager
 async def sampling(pids: Mapping[Path, int]) -> AsyncIterator[None]:
-    """Write each process's stacks to its file, and print where most samples end."""
+    """Write each process's stacks to its file, and print what kinds of work they show."""
     command = [str(tool("py-spy")), "record", "--nonblocking", "--function", "--format=raw"]
     samplers = [
         await asyncio.create_subprocess_exec(
@@ -46,5 +57,10 @@ def _show(path: Path) -> None:
         stack, _, count = line.rpartition(" ")
         samples[stack.rpartition(";")[2]] += int(count)
     print(f"{path}: {samples.total():,} samples", file=sys.stderr)
+    by_kind: Counter[str] = Counter()
+    for function, own_count in samples.items():
+        by_kind[next(kind for kind in KINDS if re.search(KINDS[kind], function))] += own_count
+    for kind, count in by_kind.most_common():
+        print(f"{count / samples.total():7.1%} all of {kind}", file=sys.stderr)
     for function, own_count in samples.most_common(FUNCTIONS_SHOWN):
         print(f"{own_count / samples.total():7.1%} {function}", file=sys.stderr)
