@@ -36,6 +36,7 @@ LATE_BLIND: Final = f"+blind{LATE}"
 """Likewise, if its writer left `seen` empty, whatever a node has put there since."""
 REROUTED: Final = "+rerouted"
 """Stands before those two in the copy of a misplaced change, unless that was late itself."""
+_REROUTED_ENDS: Final = (REROUTED + LATE, REROUTED + LATE_BLIND)
 AMOUNT_MAX: Final = 1 << 53  # JSON readers hold whole numbers up to it, and no sum overflows
 _LONG_MAX: Final = (1 << 63) - 1
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
@@ -243,7 +244,7 @@ def is_withheld(change: StateChange) -> bool:
 
 def is_rerouted(change: StateChange) -> bool:
     """Tell whether a change is late only because it was misplaced."""
-    return change["change_id"].endswith((REROUTED + LATE, REROUTED + LATE_BLIND))
+    return change["change_id"].endswith(_REROUTED_ENDS)
 
 
 def overwrites(change: StateChange) -> bool:

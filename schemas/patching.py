@@ -45,6 +45,7 @@ def pointer(parts: Sequence[str]) -> str:
     return "".join("/" + part.replace("~", "~0").replace("/", "~1") for part in parts)
 
 
+@functools.lru_cache(maxsize=4_096)
 def has_index(path: str) -> bool:
     """Tell whether a segment of a JSON Pointer could name an element of an array."""
     return _INDEX.search(path) is not None
@@ -76,9 +77,9 @@ def lay(
 
 def lay_value(document: dict[str, Any], path: str, value: Any, *, is_removed: bool) -> None:
     """Set or remove one member; what stands in the way and is no object is replaced by one."""
-    *parents, last = segments(path)
-    parent = document
-    for segment in parents:
+    parts = segments(path)
+    parent, last = document, parts[-1]
+    for segment in parts[:-1]:
         child = parent.get(segment)
         if not isinstance(child, dict):
             if is_removed:

@@ -66,7 +66,7 @@ class Entity(PackedEntity):
     def has_only_document(self) -> bool:
         """Tell whether no field lies over its document. A lifetime is no part of the content."""
         fields = self.fields
-        return not fields or all(key == LIFETIME for key in fields)
+        return not fields or (len(fields) == 1 and LIFETIME in fields)
 
     @property
     def exists(self) -> bool:
@@ -161,10 +161,9 @@ class Entity(PackedEntity):
         Returns:
             What to add to the fingerprint, modulo 2^64; None when newer writes hide all of it.
         """
-        resets = merge_rules > 1 and not change["change_id"].endswith(LATE)
         if change["operation"] != "patch":
             added = self.put(change["document"], version, change["entity_type"])
-            if resets and self.fields:
+            if self.fields and merge_rules > 1 and not change["change_id"].endswith(LATE):
                 reset = rules2.reset_for_put(self.fields, change["document"], version.region)
                 return reset + (added or 0) if reset else added
             return added
@@ -177,6 +176,7 @@ class Entity(PackedEntity):
             return sum(self._apply_step(step, write) for step in change["steps"])
         fields = self.own_fields()
         if merge_rules > 1:
+            resets = not change["change_id"].endswith(LATE)
             return rules2.apply_patch(fields, deltas, write, document_version, resets=resets)
         added = None
         for delta in deltas:

@@ -24,7 +24,8 @@ HEAD: Final = struct.Struct("<BqqiQ")
 _HASH: Final = struct.Struct("<21xQ")
 _PLACE: Final = struct.Struct("<q")
 _HEAD_BYTES: Final = HEAD.size
-_FULL_BYTES: Final = _HEAD_BYTES + PLACES_MAX * _PLACE.size
+_PLACE_BYTES: Final = _PLACE.size
+_FULL_BYTES: Final = _HEAD_BYTES + PLACES_MAX * _PLACE_BYTES
 _UNWRITTEN: Final = [HEAD.pack(bucket, -1, -1, -1, 0) for bucket in range(256)]
 
 EntityT = TypeVar("EntityT", bound="PackedEntity")
@@ -93,7 +94,7 @@ class PackedEntity:
     @property
     def places(self) -> tuple[int, ...]:
         """Where the last writes stand in our topics, as `note_place` orders them."""
-        count = (len(self._packed) - _HEAD_BYTES) // _PLACE.size
+        count = (len(self._packed) - _HEAD_BYTES) // _PLACE_BYTES
         return struct.unpack_from(f"<{count}q", self._packed, _HEAD_BYTES)
 
     @places.setter
@@ -138,12 +139,12 @@ class PackedEntity:
         The newest stays last, so that a backlog of older writes does not push it out.
         """
         packed = self._packed
-        if len(packed) == _FULL_BYTES:
-            packed = packed[:_HEAD_BYTES] + packed[_HEAD_BYTES + _PLACE.size :]
-        if is_newest or len(packed) == _HEAD_BYTES:
-            self._packed = packed + _PLACE.pack(place)
+        start = _HEAD_BYTES + _PLACE_BYTES if len(packed) == _FULL_BYTES else _HEAD_BYTES
+        head, kept, new = packed[:_HEAD_BYTES], packed[start:], _PLACE.pack(place)
+        if is_newest:
+            self._packed = head + kept + new
         else:
-            self._packed = packed[: -_PLACE.size] + _PLACE.pack(place) + packed[-_PLACE.size :]
+            self._packed = head + kept[:-_PLACE_BYTES] + new + kept[-_PLACE_BYTES:]
 
     def set_register(self, version: Version | None, document: str | None, its_hash: int) -> None:
         """Overwrite the document register, and nothing else."""
@@ -155,7 +156,10 @@ class PackedEntity:
         packed = self._packed
         self._packed = HEAD.pack(packed[0], stamp, offset, index, its_hash) + packed[_HEAD_BYTES:]
         self.document = document
-        if self._latest == (version, version if self.entity_type else None):
+        if self._latest is not None and self._latest == (
+            version,
+            version if self.entity_type else None,
+        ):
             self._latest = None
 
     def _implied_latest(self) -> tuple[Version | None, Version | None]:
