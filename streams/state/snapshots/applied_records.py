@@ -6,8 +6,10 @@ kept, and compared with the log whenever its leader epoch has changed.
 """
 
 import json
-from collections import deque
-from collections.abc import Iterable, Mapping
+from array import array
+from bisect import bisect_left
+from collections.abc import Iterable, Mapping, Sequence
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 import deflate
@@ -19,6 +21,7 @@ from schemas.errors import LogError
 
 RECORDS_MAX: Final = 50_000  # remembered between two checks
 HEADER: Final = "dwcp.applied"  # of a snapshot's manifest
+_OFFSET: Final = itemgetter(0)  # of a record
 
 
 class Observation(NamedTuple):
@@ -37,24 +40,32 @@ class AppliedRecords:
     """
 
     def __init__(
-        self, leader_epoch: int | None = None, checksums: Iterable[tuple[int, int]] = ()
+        self, leader_epoch: int | None = None, checksums: Sequence[tuple[int, int]] = ()
     ) -> None:
         self.leader_epoch = leader_epoch
-        self.checksums = deque(checksums, RECORDS_MAX)
+        # In arrays, because the cycle collector would visit a pair for each record.
+        self._offsets = array("q", [offset for offset, _ in checksums])
+        self._checksums = array("L", [checksum for _, checksum in checksums])
         self._election: PartitionOffsets | None = None
         self._reopened: set[int] = set()  # first offsets of transactions that lost their marker
 
-    def note(self, records: Iterable[LogRecord]) -> None:
+    @property
+    def last(self) -> tuple[int, int] | None:
+        """The offset and checksum of the last record."""
+        return (self._offsets[-1], self._checksums[-1]) if self._offsets else None
+
+    def note(self, records: Sequence[LogRecord]) -> None:
         """Remember records that were applied; their offsets ascend."""
-        last = self.checksums[-1][0] if self.checksums else -1
-        self.checksums += _checksums(records, last)
+        if self._offsets:
+            records = records[bisect_left(records, (self._offsets[-1] + 1,)) :]
+        self._offsets.fromlist([*map(_OFFSET, records)])
+        self._checksums.fromlist(_checksums(records))
+        self._forget(len(self._offsets) - RECORDS_MAX)
 
     def has(self, offset: int) -> bool:
         """Tell whether the record at an offset is among those that are remembered."""
-        for applied_offset, _ in reversed(self.checksums):
-            if applied_offset <= offset:
-                return applied_offset == offset
-        return False
+        index = bisect_left(self._offsets, offset)
+        return index < len(self._offsets) and self._offsets[index] == offset
 
     async def check(
         self, log: Log, tp: TopicPartition, bounds: PartitionOffsets, position: int
@@ -87,9 +98,12 @@ class AppliedRecords:
                 self._election = bounds
             elif position >= self._election.last_stable_offset:
                 self.leader_epoch = bounds.leader_epoch
-        while len(self.checksums) > 1 and self.checksums[1][0] < position:
-            self.checksums.popleft()  # the last one vouches for those before it
+        self._forget(bisect_left(self._offsets, position) - 1)  # the last one vouches for them
         return None
+
+    def _forget(self, count: int) -> None:
+        if count > 0:
+            del self._offsets[:count], self._checksums[:count]
 
     async def _find_abort(
         self, log: Log, tp: TopicPartition, bounds: PartitionOffsets
@@ -107,14 +121,13 @@ class AppliedRecords:
     async def _compare(
         self, log: Log, tp: TopicPartition, bounds: PartitionOffsets, position: EpochOffset
     ) -> int | None:
-        applied = {
-            at: crc for at, crc in self.checksums if bounds.start_offset <= at < position.offset
-        }
+        noted = zip(self._offsets, self._checksums, strict=True)
+        applied = {at: crc for at, crc in noted if bounds.start_offset <= at < position.offset}
         if not applied:
             return None
         first, end = min(applied), min(max(applied) + 1, bounds.last_stable_offset)
         records = records_until(log, tp[0], {tp[1]: first}, {tp[1]: end})
-        stored = {at: crc async for _, record in records for at, crc in _checksums([record])}
+        stored = {record.offset: _checksums([record])[0] async for _, record in records}
         differing = next((at for at, crc in applied.items() if stored.get(at) != crc), None)
         if differing is None:
             return None
@@ -136,9 +149,9 @@ class AppliedRecords:
 def to_headers(applied: Mapping[str, AppliedRecords]) -> Headers:
     """Return what a manifest keeps: the last record of each topic."""
     last = {
-        topic: [records.leader_epoch, *records.checksums[-1]]
+        topic: [records.leader_epoch, *records.last]
         for topic, records in applied.items()
-        if records.checksums
+        if records.last
     }
     return ((HEADER, json.dumps(last).encode()),)
 
@@ -153,10 +166,7 @@ def from_headers(headers: Headers) -> dict[str, AppliedRecords]:
 
 def applied_ends(applied: Mapping[str, AppliedRecords]) -> dict[str, int]:
     """Return, by topic, the offset after the last record that was applied."""
-    return {
-        topic: records.checksums[-1][0] + 1 if records.checksums else 0
-        for topic, records in applied.items()
-    }
+    return {topic: records.last[0] + 1 if records.last else 0 for topic, records in applied.items()}
 
 
 async def find_divergence(
@@ -198,13 +208,11 @@ async def has_record(log: Log, tp: TopicPartition, offset: int, checksum: int) -
     if not starts[partition] <= offset < ends[partition]:
         return False
     records = records_until(log, topic, {partition: offset}, {partition: offset + 1})
-    return (offset, checksum) in _checksums([record async for _, record in records])
+    return checksum in _checksums([record async for _, record in records])
 
 
-def _checksums(records: Iterable[LogRecord], after: int = -1) -> list[tuple[int, int]]:
-    """Return offsets and checksums. They are zlib's, which libdeflate computes six times faster."""
+def _checksums(records: Iterable[LogRecord]) -> list[int]:
+    """Return zlib's checksum of each, which libdeflate computes six times faster."""
     return [
-        (offset, deflate.crc32(value or b"", time_ms & 0xFFFFFFFF))
-        for offset, time_ms, _, value, _ in records
-        if offset > after
+        deflate.crc32(value or b"", time_ms & 0xFFFFFFFF) for _, time_ms, _, value, _ in records
     ]
