@@ -576,6 +576,15 @@ static PyObject *get_headers(const u8 **at, const u8 *end, Header *last) {
     return count ? untracked(headers) : headers;
 }
 
+/* Takes over the references to the five fields, also null ones. */
+static PyObject *record_of(PyTypeObject *type, PyObject **fields) {
+    PyObject *values = tuple_of(5, fields), *arguments = values ? tuple_of(1, &values) : NULL;
+    if (!arguments) return NULL;
+    PyObject *record = ((newfunc)PyType_GetSlot(&PyTuple_Type, Py_tp_new))(type, arguments, NULL);
+    Py_DECREF(arguments);
+    return untracked(record);
+}
+
 static PyObject *get_record(const u8 **next, const Batch *batch, PyTypeObject *type, Header *last) {
     i64 length, time_delta, offset_delta;
     if (!get_varint(next, batch->records_end, &length) || length < 1 ||
@@ -592,11 +601,13 @@ static PyObject *get_record(const u8 **next, const Batch *batch, PyTypeObject *t
     if ((fields[2] = get_bytes(&at, end)) && (fields[3] = get_bytes(&at, end)))
         fields[4] = get_headers(&at, end, last);
     if (at != end) Py_CLEAR(fields[4]);
-    PyObject *values = tuple_of(5, fields), *arguments = values ? tuple_of(1, &values) : NULL;
-    if (!arguments) return NULL;
-    PyObject *record = ((newfunc)PyType_GetSlot(&PyTuple_Type, Py_tp_new))(type, arguments, NULL);
-    Py_DECREF(arguments);
-    return untracked(record);
+    return record_of(type, fields);
+}
+
+/* Takes over the reference to the item; without one, it frees the list. */
+static void append_or_clear(PyObject **list, PyObject *item) {
+    if (!item || PyList_Append(*list, item)) Py_CLEAR(*list);
+    Py_XDECREF(item);
 }
 
 static PyObject *unpack(PyObject *module, PyObject *args) {
@@ -612,11 +623,8 @@ static PyObject *unpack(PyObject *module, PyObject *args) {
         if (batch.magic == MAGIC && is_near(batch.base_offset) && is_near(batch.first_time_ms) &&
             batch.record_count >= 0)
             records = PyList_New(0);
-        for (i64 n = 0; records && n < batch.record_count; n++) {
-            PyObject *record = get_record(&at, &batch, type, last);
-            if (!record || PyList_Append(records, record)) Py_CLEAR(records);
-            Py_XDECREF(record);
-        }
+        for (i64 n = 0; records && n < batch.record_count; n++)
+            append_or_clear(&records, get_record(&at, &batch, type, last));
         if (at != batch.records_end) Py_CLEAR(records);
     }
     PyBuffer_Release(&plain);
@@ -645,15 +653,10 @@ static inline bool is_tuple_of(PyObject *object, Py_ssize_t count) {
     return (PyTuple_CheckExact(object) || PyTuple_Check(object)) && Py_SIZE(object) == count;
 }
 
-/* Key, value and headers of a `NewRecord`. */
-static bool add_body(u8 *to, i64 *size, PyObject *record) {
-    if (!is_tuple_of(record, 4)) return false;
-    PyObject *headers = PyTuple_GetItem(record, 2);
-    if (!PyTuple_Check(headers) || !add_bytes(to, size, PyTuple_GetItem(record, 0)) ||
-        !add_bytes(to, size, PyTuple_GetItem(record, 1)))
-        return false;
-    add_span(to, size, NULL, PyTuple_Size(headers));
-    for (i64 n = 0, count = PyTuple_Size(headers); n < count; n++) {
+static bool add_headers(u8 *to, i64 *size, PyObject *headers, bool may_be_null) {
+    if (!PyTuple_Check(headers)) return false;
+    add_span(to, size, NULL, Py_SIZE(headers));
+    for (i64 n = 0; n < Py_SIZE(headers); n++) {
         PyObject *header = PyTuple_GetItem(headers, n);
         Py_ssize_t length;
         const char *name = is_tuple_of(header, 2)
@@ -661,9 +664,17 @@ static bool add_body(u8 *to, i64 *size, PyObject *record) {
                                : NULL;
         if (!name) return false;
         add_span(to, size, name, length);
-        if (!add_bytes(to, size, PyTuple_GetItem(header, 1))) return false;
+        PyObject *value = PyTuple_GetItem(header, 1);
+        if ((value == Py_None && !may_be_null) || !add_bytes(to, size, value)) return false;
     }
     return true;
+}
+
+/* Key, value and headers of a `NewRecord`. */
+static bool add_body(u8 *to, i64 *size, PyObject *record) {
+    return is_tuple_of(record, 4) && add_bytes(to, size, PyTuple_GetItem(record, 0)) &&
+           add_bytes(to, size, PyTuple_GetItem(record, 1)) &&
+           add_headers(to, size, PyTuple_GetItem(record, 2), true);
 }
 
 static bool add_new_records(Output *out, PyObject *records, i64 now_ms) {
@@ -752,6 +763,147 @@ static PyObject *content_sizes(PyObject *module, PyObject *records) {
     return sizes ? sizes : give_up();
 }
 
+/* Ranges of records as Avro's `LinkBatch`, whose numbers and spans are those of Kafka. An array is
+ * its count, its items and a zero; or only the zero. What is unusual is left to fastavro. */
+
+enum { NUMBER_BYTES_MAX = 9 }; /* so that no sum of two overflows */
+
+static inline bool get_number(const u8 **at, const u8 *end, i64 *number) {
+    return get_varint(at, end - *at > NUMBER_BYTES_MAX ? *at + NUMBER_BYTES_MAX : end, number);
+}
+
+static inline bool get_count(const u8 **at, const u8 *end, i64 *count) {
+    return get_number(at, end, count) && *count >= 0 && *count <= end - *at;
+}
+
+static inline bool pass_array_end(const u8 **at, const u8 *end, i64 count) {
+    return !count || (*at < end && !*(*at)++);
+}
+
+static inline bool pass_span(const u8 **at, const u8 *end) {
+    i64 size;
+    if (!get_count(at, end, &size)) return false;
+    *at += size;
+    return true;
+}
+
+static PyObject *get_optional(const u8 **at, const u8 *end) {
+    i64 branch;
+    if (!get_count(at, end, &branch) || branch > 1) return NULL;
+    if (!branch) return Py_NewRef(Py_None);
+    const u8 *start = *at;
+    return pass_span(at, end) ? get_bytes(&start, *at) : NULL;
+}
+
+static PyObject *get_link_headers(const u8 **at, const u8 *end, Header *last) {
+    const u8 *start = *at;
+    i64 count;
+    if (!get_count(at, end, &count)) return NULL;
+    for (i64 n = 0; n < 2 * count; n++)
+        if (!pass_span(at, end)) return NULL;
+    return pass_array_end(at, end, count) ? get_headers(&start, *at, last) : NULL;
+}
+
+static PyObject *get_link_record(const u8 **at, const u8 *end, i64 from_offset, PyTypeObject *type,
+                                 Header *last) {
+    i64 offset_delta, time_ms;
+    if (!get_number(at, end, &offset_delta) || !get_number(at, end, &time_ms)) return NULL;
+    PyObject *fields[5] = {PyLong_FromLongLong(from_offset + offset_delta),
+                           PyLong_FromLongLong(time_ms)};
+    if ((fields[2] = get_optional(at, end)) && (fields[3] = get_optional(at, end)))
+        fields[4] = get_link_headers(at, end, last);
+    return record_of(type, fields);
+}
+
+static PyObject *get_range(const u8 **at, const u8 *end, PyTypeObject *type) {
+    i64 partition, from_offset, to_offset, count;
+    if (!get_number(at, end, &partition) || !get_number(at, end, &from_offset) ||
+        !get_number(at, end, &to_offset) || !get_count(at, end, &count))
+        return NULL;
+    Header last[SHARED_HEADERS] = {0};
+    PyObject *records = PyList_New(0);
+    for (i64 n = 0; records && n < count; n++)
+        append_or_clear(&records, get_link_record(at, end, from_offset, type, last));
+    if (!pass_array_end(at, end, count)) Py_CLEAR(records);
+    if (!records) return NULL;
+    return Py_BuildValue("LLLN", (long long)partition, (long long)from_offset,
+                         (long long)to_offset, records);
+}
+
+static PyObject *unpack_ranges(PyObject *module, PyObject *args) {
+    Py_buffer raw;
+    PyTypeObject *type;
+    if (!PyArg_ParseTuple(args, "y*O!", &raw, &PyType_Type, &type)) return NULL;
+    const u8 *at = raw.buf, *end = at + raw.len;
+    i64 count = 0;
+    bool is_usual = PyType_IsSubtype(type, &PyTuple_Type) && get_count(&at, end, &count);
+    PyObject *ranges = is_usual ? PyList_New(0) : NULL;
+    for (i64 n = 0; ranges && n < count; n++) append_or_clear(&ranges, get_range(&at, end, type));
+    if (ranges && (!pass_array_end(&at, end, count) || at != end)) Py_CLEAR(ranges);
+    PyBuffer_Release(&raw);
+    return ranges ? ranges : give_up();
+}
+
+static bool read_near(PyObject *tuple, int index, i64 *number) {
+    PyObject *item = PyTuple_GetItem(tuple, index);
+    int overflow = 1;
+    if (PyLong_CheckExact(item)) *number = PyLong_AsLongLongAndOverflow(item, &overflow);
+    return !overflow && is_near(*number);
+}
+
+static bool add_optional(u8 *to, i64 *size, PyObject *bytes) {
+    add_span(to, size, NULL, bytes != Py_None);
+    return bytes == Py_None || add_bytes(to, size, bytes);
+}
+
+static bool add_link_record(u8 *to, i64 *size, PyObject *record, i64 from_offset) {
+    i64 offset, time_ms;
+    if (!is_tuple_of(record, 5) || !read_near(record, 0, &offset) ||
+        !read_near(record, 1, &time_ms))
+        return false;
+    add_span(to, size, NULL, offset - from_offset);
+    add_span(to, size, NULL, time_ms);
+    PyObject *headers = PyTuple_GetItem(record, 4);
+    if (!add_optional(to, size, PyTuple_GetItem(record, 2)) ||
+        !add_optional(to, size, PyTuple_GetItem(record, 3)) ||
+        !add_headers(to, size, headers, false))
+        return false;
+    if (Py_SIZE(headers)) add_span(to, size, NULL, 0);
+    return true;
+}
+
+static bool add_range_of_records(u8 *to, i64 *size, PyObject *range) {
+    i64 numbers[3]; /* the partition, and the offsets from and to which it reaches */
+    if (!is_tuple_of(range, 4)) return false;
+    for (int n = 0; n < 3; n++) {
+        if (!read_near(range, n, &numbers[n])) return false;
+        add_span(to, size, NULL, numbers[n]);
+    }
+    PyObject *records = PyTuple_GetItem(range, 3);
+    if (numbers[0] != (int32_t)numbers[0] || !PyTuple_CheckExact(records)) return false;
+    add_span(to, size, NULL, Py_SIZE(records));
+    for (i64 n = 0; n < Py_SIZE(records); n++)
+        if (!add_link_record(to, size, PyTuple_GetItem(records, n), numbers[1])) return false;
+    if (Py_SIZE(records)) add_span(to, size, NULL, 0);
+    return true;
+}
+
+static bool add_ranges(u8 *to, i64 *size, PyObject *ranges) {
+    add_span(to, size, NULL, Py_SIZE(ranges));
+    for (i64 n = 0; n < Py_SIZE(ranges); n++)
+        if (!add_range_of_records(to, size, PyTuple_GetItem(ranges, n))) return false;
+    if (Py_SIZE(ranges)) add_span(to, size, NULL, 0);
+    return true;
+}
+
+static PyObject *pack_ranges(PyObject *module, PyObject *ranges) {
+    i64 size = 0, written = 0;
+    if (!PyTuple_CheckExact(ranges) || !add_ranges(NULL, &size, ranges)) return give_up();
+    PyObject *raw = PyBytes_FromStringAndSize(NULL, size);
+    if (raw && !add_ranges((u8 *)PyBytes_AsString(raw), &written, ranges)) Py_CLEAR(raw);
+    return raw ? raw : give_up();
+}
+
 /* Checksums, and the module. */
 
 static PyObject *seal(PyObject *module, PyObject *args) {
@@ -797,9 +949,11 @@ static PyMethodDef functions[] = {
     {"cut", cut, METH_VARARGS, NULL},
     {"join", join, METH_VARARGS, NULL},
     {"pack", pack, METH_VARARGS, NULL},
+    {"pack_ranges", pack_ranges, METH_O, NULL},
     {"scan", scan, METH_VARARGS, NULL},
     {"seal", seal, METH_VARARGS, NULL},
     {"unpack", unpack, METH_VARARGS, NULL},
+    {"unpack_ranges", unpack_ranges, METH_VARARGS, NULL},
     {NULL, NULL, 0, NULL},
 };
 

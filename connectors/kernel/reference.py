@@ -4,9 +4,8 @@ The kernel knows no codec. It reads and writes expanded batches: their records a
 their header names the codec. Only a result without a codec has a checksum. `cut`, `join` and `seal`
 do not verify the old one; their caller does.
 
-`batch_sizes`, `content_sizes`, `pack` and `unpack` are shortcuts, which only the compiled kernel
-takes, and only for usual input. On None their caller asks aiokafka or the records themselves, with
-which tests compare them.
+The functions that return None here are shortcuts, which only the compiled kernel takes, and only
+for usual input. On None their caller does the work in Python, with which tests compare them.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -45,9 +44,11 @@ __all__ = [
     "cut",
     "join",
     "pack",
+    "pack_ranges",
     "scan",
     "seal",
     "unpack",
+    "unpack_ranges",
 ]
 
 _IMPOSSIBLE = "a record's length or offset is impossible"
@@ -85,6 +86,18 @@ def pack(_records: tuple[object, ...], _now_ms: int, /) -> bytes | None:
 
 def unpack(_plain: Buffer, _kind: type[_Record], /) -> list[_Record] | None:
     """Return the `LogRecord`s of an expanded batch; null header values read as empty."""
+    return None
+
+
+def pack_ranges(_ranges: tuple[tuple[int, int, int, tuple[object, ...]], ...], /) -> bytes | None:
+    """Return the fields of some `RecordRange`s as the Avro of a `LinkBatch`."""
+    return None
+
+
+def unpack_ranges(
+    _raw: Buffer, _kind: type[_Record], /
+) -> list[tuple[int, int, int, list[_Record]]] | None:
+    """Undo `pack_ranges`."""
     return None
 
 

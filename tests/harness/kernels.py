@@ -6,6 +6,7 @@ import shutil
 import sysconfig
 from pathlib import Path
 from typing import NamedTuple
+from unittest.mock import patch
 
 import pytest
 
@@ -25,7 +26,9 @@ from connectors.kernel.layout import (
     Offsets,
     unpack_header,
 )
-from connectors.log import LogRecord, NewRecord, plain_headers
+from connectors.log import LogRecord, NewRecord, RecordRange, plain_headers
+from streams.state.records import replication
+from tests.harness import event_kernel
 
 HAS_COMPILER = bool(shutil.which((os.environ.get("CC") or "cc").split()[0])) and (
     Path(sysconfig.get_path("include"), "Python.h").exists()
@@ -145,6 +148,7 @@ def assert_same_results(compiled, dice):
         calls.append(("cut", _exact(_opened(batch)), *wanted, dice.choice([*Offsets])))
         _assert_unpacks_as_aiokafka(compiled, _opened(batch))
     _assert_packs_as_aiokafka(compiled, dice)
+    _assert_ranges_as_fastavro(compiled, dice)
     kinds = set()
     for name, *arguments in calls:
         expected = _outcome(getattr(reference, name), arguments)
@@ -195,6 +199,34 @@ def _assert_packs_as_aiokafka(compiled, dice):
     assert (
         compiled.pack((records[0]._replace(record_time_ms=dice.choice((-1, 1 << 64))),), 7) is None
     )
+
+
+def _assert_ranges_as_fastavro(compiled, dice):
+    def number():
+        return dice.choice(EXTREMES) if dice.random() < 0.03 else dice.randrange(-1, 200)
+
+    def record():
+        key, value = (dice.choice((None, b"", dice.randbytes(70))) for _ in range(2))
+        pairs = [("a", b""), ("a", b"1"), ("é", b"1")]
+        headers = tuple(dice.choices(pairs, k=dice.choice((0, 0, 1, 10))))
+        return LogRecord(number(), number(), key, value, headers)
+
+    ranges = [
+        RecordRange(dice.randrange(9), number(), number(), [record() for _ in range(count)])
+        for count in dice.choices((0, 1, 4), k=dice.randrange(3))
+    ]
+    raw = compiled.pack_ranges(tuple((*part[:-1], tuple(part.records)) for part in ranges))
+    numbers = [n for part in ranges for n in (*part[:3], *(n for r in part.records for n in r[:2]))]
+    is_usual = max(map(abs, numbers), default=0) < 1 << 40
+    if raw is None:
+        assert not is_usual
+        return
+    with patch.object(replication, "kernel", reference):
+        assert raw == replication.encode_batch(ranges, 1 << 20)
+        assert compiled.unpack_ranges(_exact(raw), LogRecord) == ranges or not is_usual
+        for data in (raw, *(event_kernel.damaged(raw, dice) for _ in range(8))):
+            if (unpacked := compiled.unpack_ranges(_exact(data), LogRecord)) is not None:
+                assert unpacked == replication.decode_batch(data)
 
 
 def _exact(data):

@@ -18,9 +18,11 @@ that forwards the record can tell an empty stretch from one that it lacks. A pre
 """
 
 from collections.abc import Iterable, Mapping
+from itertools import compress
 from operator import itemgetter
 from typing import Final, NamedTuple
 
+from connectors.kernel.selection import kernel
 from connectors.log import Headers, LogRecord, NewRecord, RecordRange
 from connectors.records import record_sizes
 from schemas.errors import BadUnitError, EventError, MalformedMessageError, MissingOriginError
@@ -34,7 +36,6 @@ GAP_HEADER: Final = "dwcp-origin-gap"
 OFFSET_DIGITS_MAX: Final = 19
 _ORIGIN_HEADERS: Final = 3
 _new_tuple: Final = tuple.__new__  # in half the time of a named tuple's own constructor
-_FIELDS: Final = itemgetter("offset_delta", "record_time_ms", "key", "value", "headers")
 _NAME_AND_VALUE: Final = itemgetter("name", "value")
 
 
@@ -66,8 +67,9 @@ def encode_batch(ranges: Iterable[RecordRange], record_bytes_max: int) -> bytes:
     A record above `record_bytes_max` is left out, in every link alike; the origin's owner puts
     it to the dead letters.
     """
-    return encode_bare(
-        "LinkBatch", {"ranges": [_range_record(part, record_bytes_max) for part in ranges]}
+    fitting = tuple((*part[:-1], _fitting(part.records, record_bytes_max)) for part in ranges)
+    return kernel.pack_ranges(fitting) or encode_bare(
+        "LinkBatch", {"ranges": [*map(_range_record, fitting)]}
     )
 
 
@@ -77,6 +79,8 @@ def decode_batch(raw: bytes) -> list[RecordRange]:
     Raises:
         MalformedMessageError: The bytes are no batch.
     """
+    if ranges := kernel.unpack_ranges(raw, LogRecord):
+        return [*map(RecordRange._make, ranges)]
     try:
         record = decode_bare("LinkBatch", raw)
     except EventError as error:
@@ -165,22 +169,25 @@ def read_origin(headers: Iterable[tuple[str, bytes]]) -> Origin:
         ) from error
 
 
-def _range_record(part: RecordRange, record_bytes_max: int) -> Record:
-    sized = zip(part.records, record_sizes(part.records), strict=True)
+def _fitting(records: list[LogRecord], bytes_max: int) -> tuple[LogRecord, ...]:
+    return tuple(compress(records, [size <= bytes_max for size in record_sizes(records)]))
+
+
+def _range_record(part: tuple[int, int, int, Iterable[LogRecord]]) -> Record:
+    partition, from_offset, to_offset, records = part
     return {
-        "partition": part.partition,
-        "from_offset": part.from_offset,
-        "to_offset": part.to_offset,
+        "partition": partition,
+        "from_offset": from_offset,
+        "to_offset": to_offset,
         "records": [
             {
-                "offset_delta": offset - part.from_offset,
+                "offset_delta": offset - from_offset,
                 "record_time_ms": time_ms,
                 "key": key,
                 "value": value,
                 "headers": headers and [{"name": name, "value": text} for name, text in headers],
             }
-            for (offset, time_ms, key, value, headers), size_bytes in sized
-            if size_bytes <= record_bytes_max
+            for offset, time_ms, key, value, headers in records
         ],
     }
 
@@ -188,13 +195,13 @@ def _range_record(part: RecordRange, record_bytes_max: int) -> Record:
 def _record_range(part: Record) -> RecordRange:
     first = part["from_offset"]
     records = [
-        _new_tuple(
-            LogRecord, (first + delta, time_ms, key, value, _pairs(headers) if headers else ())
+        LogRecord(
+            first + record["offset_delta"],
+            record["record_time_ms"],
+            record["key"],
+            record["value"],
+            tuple(map(_NAME_AND_VALUE, record["headers"])),
         )
-        for delta, time_ms, key, value, headers in map(_FIELDS, part["records"])
+        for record in part["records"]
     ]
     return RecordRange(part["partition"], first, part["to_offset"], records)
-
-
-def _pairs(headers: Iterable[Record]) -> Headers:
-    return tuple(map(_NAME_AND_VALUE, headers))

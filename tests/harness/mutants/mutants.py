@@ -334,9 +334,9 @@ MUTANTS: Final = (
     ),
     Mutant(
         "offsets are counted, not claimed",
-        f"{_REPLICATION}:_record_range",
-        "first + delta,",
-        'first + [record["offset_delta"] for record in part["records"]].index(delta),',
+        f"{_REPLICATION}:_fitting",
+        "compress(records,",
+        "compress([r._replace(offset=records[0].offset + n) for n, r in enumerate(records)],",
     ),
     Mutant(
         "the replica topic forgets the append time",
