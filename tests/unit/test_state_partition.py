@@ -11,6 +11,8 @@ from streams.state.crdt.outcomes import Outcome, Position
 from streams.state.crdt.partition import PartitionState
 from tests.harness.events import APPENDED_MS, batch, delete, event, patch, put
 
+OLDER = pack_stamp(APPENDED_MS - 1)
+
 
 def state(partition: int = 0, partition_count: int = 1) -> PartitionState:
     return PartitionState(partition, partition_count)
@@ -227,3 +229,25 @@ def test_somebody_else_may_reject_a_record_once() -> None:
         False,
     ]
     assert into.vector == {"ams": 6}
+
+
+@pytest.mark.parametrize(
+    ("third", "count"),
+    [
+        pytest.param(event(put("c", "{}")), 4, id="usual"),
+        pytest.param(b"garbage", 3, id="rejected"),
+        pytest.param(event(put("a", "{}") | {"hybrid_timestamp": OLDER}), 3, id="superseded"),
+        pytest.param(b"\xc3\x01" + bytes(8), 2, id="unknown"),
+    ],
+)
+def test_several_records_are_applied_up_to_one_that_the_caller_has_to_settle(third, count):
+    values = [event(put("a", "{}")), event(put("b", "{}")), third, event(put("d", "{}"))]
+    entries = [(offset, APPENDED_MS, value, None) for offset, value in enumerate(values)]
+    together, singly = state(), state()
+    for offset, value in enumerate(values[:count]):
+        fold(singly, value, offset)
+
+    assert together.apply_some("ams", entries).record_count == count
+    assert (together.vector, together.fingerprint) == (singly.vector, singly.fingerprint)
+    assert together.apply_some("ams", entries) == Outcome(is_duplicate=True, record_count=count)
+    assert state().apply_some("ams", entries, is_late=lambda: True).record_count == 1
