@@ -170,10 +170,11 @@ def test_yaml_examples_are_valid_settings(path, tmp_path):
         load_config(tmp_path / "region.yaml")
 
 
-def test_the_readme_links_every_page():
-    pages = {name for name in NAMES if name.startswith("docs/")} - set(map(name_of, RELEASES))
+def test_the_index_links_every_page():
+    index = ROOT / "docs/README.md"
+    pages = {path for path in DOCUMENTS if path.is_relative_to(index.parent)} - {index, *RELEASES}
 
-    assert pages <= set(_LINK.findall((ROOT / "README.md").read_text()))
+    assert pages <= {index.parent / target for target in _LINK.findall(index.read_text())}
 
 
 def test_only_this_release_and_the_last_have_a_page():

@@ -17,7 +17,7 @@ from tests.harness.servers import call
 from tests.harness.stock import StockKafka
 
 ADD = b'{"entity": "vm", "add": {"/n": 1}}'
-PAGE = (ROOT / "docs/recovery/state.md").read_text()
+_, PAGE = (ROOT / "docs/recovery/state.md").read_text().split("## A region was restored")
 
 
 def documented_steps(restored, peer):
@@ -67,7 +67,7 @@ def test_it_is_stopped_and_both_histories_are_saved(tmp_path):
 
         compare, leave, evict, salvage = documented_steps(east, west)
         comparison = " ".join(call(dwcp(*compare))[1].split())
-        assert " ".join(fenced(PAGE, "text")[0].split()).removesuffix("...") in comparison
+        assert " ".join(fenced(PAGE, "text")[1].split()).removesuffix("...") in comparison
         assert call(dwcp(*leave))[0] == 0
         assert call(dwcp(*evict))[0] == 0
         eventually(lambda: call(dwcp(*salvage))[0] == 0, "the salvage")

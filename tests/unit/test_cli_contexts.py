@@ -61,7 +61,7 @@ def _contexts(monkeypatch, tmp_path):
     (tmp_path / "keys.jsonl").write_text('{"key": "jobs/a", "value": 1, "version": 1}')
     (tmp_path / "state.jsonl").write_text("")
     run(f"context add eu-west --url {SAVED_URL}")
-    run("context add us-east --url https://other.example.com:6066")
+    run("context add us-east --url https://us.example.com:6066")
 
 
 def run(line):
