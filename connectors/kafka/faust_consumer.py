@@ -15,8 +15,9 @@ The private names are those of aiokafka and faust-streaming. Both are pinned, an
 
 import asyncio
 import contextlib
+import logging
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
@@ -29,6 +30,8 @@ from faust.types.tuples import ack_lock
 from connectors.kafka import clients
 from connectors.kafka.consumer.progress import Progress
 from connectors.kafka.overrides import using
+
+log = logging.getLogger("faust")  # where an app reports its recovery
 
 COMMIT_S: Final = 5.0  # aiokafka retries for as long as a topic is missing
 
@@ -63,7 +66,8 @@ def _remove_timeouts(recovery: Any) -> None:
     """Let Faust's recovery wait for Kafka until the next rebalance, or until the app stops.
 
     Faust takes a step that outlasts `broker_request_timeout` for the app's stop. It then ends
-    recovery for good, without an error, and no agent gets another record.
+    recovery for good, without an error, and no agent gets another record. The steps that ask for a
+    table's offsets time out by themselves too, which would end the app.
     """
     wait = recovery._wait
 
@@ -72,6 +76,20 @@ def _remove_timeouts(recovery: Any) -> None:
         await wait(step)
 
     recovery._wait = wait_without_timeout
+    recovery._build_highwaters = _patient(recovery._build_highwaters)
+    recovery._build_offsets = _patient(recovery._build_offsets)
+    recovery._seek_offsets = _patient(recovery._seek_offsets)
+
+
+def _patient(step: Callable[..., Awaitable[None]]) -> Callable[..., Awaitable[None]]:
+    async def repeat_after_timeouts(*arguments: Any) -> None:
+        while True:
+            try:
+                return await step(*arguments)
+            except (TimeoutError, errors.KafkaTimeoutError):
+                log.warning("The recovery of tables waits for Kafka")
+
+    return repeat_after_timeouts
 
 
 class ConsumerThread(_Thread):  # type: ignore[misc,valid-type] # faust is untyped

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 import os
 
 import pytest
@@ -142,3 +143,32 @@ async def test_faust_s_own_transactions_keep_their_producer(start):
     await producer.commit_transaction(name)
 
     await until(lambda: sender.stored() == [0], 30, "the commit")
+
+
+@pytest.mark.long
+async def test_an_app_with_a_table_outlasts_an_outage_during_its_recovery(site, tmp_path):
+    timeouts = {"broker_request_timeout": 7, "broker_session_timeout": 6}
+    sender = Sender(site, tmp_path, broker_heartbeat_interval=1, topic_partitions=1, **timeouts)
+    app, counted = sender.app, []
+    app.producer_only = False
+    counts = app.Table("counts", default=int)
+
+    @app.agent(sender.topic)
+    async def count(values):
+        async for value in values:
+            counts["all"] += 1
+            counted.append(value)
+
+    sender.kafka.create(sender.name)
+    sender.kafka.write(sender.name, [b"1"])
+    outage = (Api.LIST_OFFSETS, Action.DROP, "counts-changelog")
+    with site.proxy.fault(*outage, times=math.inf) as silence:
+        starting = asyncio.ensure_future(app.start())
+        await until(lambda: silence.hits, 60, "the recovery")
+        await asyncio.sleep(3 * timeouts["broker_request_timeout"])
+    try:
+        await until(lambda: counted or app.crashed, 60, "the record")
+        assert counted == [b"1"]
+    finally:
+        await app.stop()
+        await asyncio.gather(starting, return_exceptions=True)
