@@ -2,6 +2,7 @@
 
 import resource
 from collections.abc import Iterator
+from itertools import product
 from pathlib import Path, PurePosixPath
 from typing import Final, TypedDict
 
@@ -70,13 +71,14 @@ def _cgroup_limits(root: Path) -> Iterator[int]:
     for line in _text(root / "proc/self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
         if not controllers:
-            mount, name = root / "sys/fs/cgroup", "memory.max"
+            # Above `memory.high`, which is systemd's MemoryHigh, the kernel throttles us.
+            mount, names = root / "sys/fs/cgroup", ["memory.max", "memory.high"]
         elif "memory" in controllers.split(","):
-            mount, name = root / "sys/fs/cgroup/memory", "memory.limit_in_bytes"
+            mount, names = root / "sys/fs/cgroup/memory", ["memory.limit_in_bytes"]
         else:
             continue
         group = PurePosixPath(path.lstrip("/"))
-        for folder in (group, *group.parents):
+        for folder, name in product((group, *group.parents), names):
             text = _text(mount / folder / name)
             if text not in ("", "max") and int(text) < _UNLIMITED_BYTES:
                 yield int(text)

@@ -155,6 +155,7 @@ def cgroups(root, membership, limits):
         ("0::/", {"memory.max": "max"}, None),
         ("0::/", {"memory.max": 1 << 40}, 1 << 40),
         ("0::/a/b", {"a/b/memory.max": 1 << 41, "a/memory.max": 1 << 40}, 1 << 40),
+        ("0::/a", {"a/memory.max": "max", "a/memory.high": 1 << 40}, 1 << 40),
         ("4:memory:/a\n0::/", {"memory/a/memory.limit_in_bytes": 9223372036854771712}, None),
         ("4:memory:/docker/x\n1:cpu:/", {"memory/memory.limit_in_bytes": 1 << 40}, 1 << 40),
     ],
