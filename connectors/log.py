@@ -779,8 +779,8 @@ class Log(Protocol):
 
     async def written_keys(
         self, topic: str, partition: int, from_offset: int, to_offset: int
-    ) -> set[bytes]:
-        """Return the keys in [from_offset, to_offset), also those of aborted records."""
+    ) -> Mapping[bytes, int]:
+        """Return the last offset of each key in [from_offset, to_offset), aborted or not."""
         ...
 
     async def stray_keys(
@@ -872,7 +872,10 @@ class Log(Protocol):
     async def alter_topic_settings(
         self, topic: str, changes: Mapping[str, str | None]
     ) -> RefusedSettings:
-        """Make the changes that Kafka accepts and keep other settings; None restores a default."""
+        """Make the changes that Kafka accepts and keep other settings; None restores a default.
+
+        A value that Kafka stores as another one counts as refused.
+        """
         ...
 
     async def partition_offsets(

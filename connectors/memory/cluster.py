@@ -79,6 +79,7 @@ class MemoryCluster:
         open_transactions: The first offset of an open transaction, by partition.
         batches_per_transaction: How many batches of a partition `append_some` has time for.
         has_transactions: Whether it opens fenced writers.
+        opening_offsets: How many offsets a transaction takes before its records; Redpanda's take 1.
     """
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:
@@ -111,6 +112,7 @@ class MemoryCluster:
         self.open_transactions: dict[TopicPartition, int] = {}
         self.batches_per_transaction: int | None = None
         self.has_transactions = True
+        self.opening_offsets = 0
 
     def create(self, spec: TopicSpec) -> list[str]:
         """Create a topic, or check the one that is there and return warnings."""
@@ -284,6 +286,11 @@ class MemoryCluster:
             part.unreadable.append(part.end)
         part.end += 1
         return part.end - 1
+
+    def begin_transaction(self, tp: TopicPartition) -> None:
+        """Take the offsets that stand before a transaction's first record in a partition."""
+        for _ in range(self.opening_offsets):
+            self.append(*tp, NewRecord(None, None), is_aborted=True)
 
     def abort(self, tp: TopicPartition, from_offset: int, to_offset: int | None = None) -> None:
         """Hide the records that a transaction has appended; without `to_offset`, up to the end."""

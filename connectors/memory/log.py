@@ -132,10 +132,11 @@ class MemoryLog:
 
     async def written_keys(
         self, topic: str, partition: int, from_offset: int, to_offset: int
-    ) -> set[bytes]:
+    ) -> Mapping[bytes, int]:
         """See `Log`."""
         records = self._cluster.read_uncommitted((topic, partition))
-        return {r.key for r in records if r.key is not None and from_offset <= r.offset < to_offset}
+        offsets = range(from_offset, to_offset)
+        return {r.key: r.offset for r in records if r.key is not None and r.offset in offsets}
 
     async def stray_keys(
         self, tp: TopicPartition, offsets: range, header: str
@@ -550,6 +551,7 @@ class MemoryWriter:
         if (topic, partition) in self._claims:
             return (await self.append_all([append]))[0]
         try:
+            self._begin((topic, partition))
             offsets = await self._append(topic, partition, records)
         except RecordTooLargeError:
             raise
@@ -584,6 +586,8 @@ class MemoryWriter:
                     self._cluster.abort(tp, offset)
                 self._failure = error
                 raise
+            if one.is_transactional:
+                self._begin(one[:2])
             offsets = [self._cluster.append(one.topic, one.partition, r) for r in records]
             if self._has_transactions and one.is_transactional:
                 marker = self._cluster.append(*one[:2], NewRecord(None, None), is_aborted=True)
@@ -621,6 +625,10 @@ class MemoryWriter:
         deferred = [Append(*tp, _Deferred(next_checkpoint)) for tp in checkpoint_tps]
         await self.append_all([*accepted, *deferred])
         return results
+
+    def _begin(self, tp: TopicPartition) -> None:
+        if self._has_transactions:
+            self._cluster.begin_transaction(tp)
 
     def _complete(self, append: Append, records: list[NewRecord], offsets: list[list[int]]) -> None:
         """Add a checkpoint's records; raises what aborts the transaction."""

@@ -321,6 +321,43 @@ async def test_another_producer_s_record_is_superseded(region, kind, is_busy):
     assert region.node.publishing["written"] == written
 
 
+@pytest.mark.parametrize("opening_offsets", [1, 3])
+async def test_transactions_that_take_more_offsets_cause_no_rewrites(region, opening_offsets):
+    region.cluster.opening_offsets = opening_offsets
+    await region.restart()
+    await write_slowly(region, *map(add, NAMES))
+    await pause_s(30)
+    assert region.node.publishing["written"] == len(NAMES)
+
+    MemoryCluster.append(region.cluster, topics.MERGED, PARTITION, NewRecord(b"a", b"theirs"))
+    await pause_s(30)
+
+    region.check()
+    assert region.node.publishing["written"] == len(NAMES) + 1
+
+
+@pytest.mark.parametrize("cause", ["another producer", "keeps losing", "keeps deleting"])
+async def test_repairs_show_in_health_while_they_repeat(region, cause):
+    tp = (topics.MERGED, PARTITION)
+    damage = {
+        "another producer": lambda: MemoryCluster.append(region.cluster, *tp, NewRecord(b"a", b"")),
+        "keeps losing": lambda: region.cluster.truncate(*tp, 999),
+        "keeps deleting": lambda: region.cluster.recreate(topics.MERGED),
+    }[cause]
+    region.write(add("a"))
+    await region.restart()
+    shown = []
+    for _ in range(3):
+        damage()
+        await pause_s(12)
+        shown.append(cause in health(region.node))
+
+    assert shown == [False, False, True]
+    await pause_s(30)
+    region.check()
+    assert not health(region.node)
+
+
 @pytest.mark.parametrize("has_takeover", [False, True])
 async def test_a_record_in_the_wrong_partition_is_reported_and_deletes_nothing(
     region, has_takeover

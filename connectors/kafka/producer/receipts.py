@@ -218,13 +218,13 @@ async def high_watermarks(
     return {tp: data.high_watermark for tp, (_, data) in responses.items() if not data.error_code}
 
 
-async def written_keys(cluster: Cluster, tp: TopicPartition, offsets: range) -> set[bytes]:
+async def written_keys(cluster: Cluster, tp: TopicPartition, offsets: range) -> dict[bytes, int]:
     """See `Log`."""
-    keys: set[bytes] = set()
+    keys: dict[bytes, int] = {}
     at = offsets.start
     while at < offsets.stop:
         records, at = await _written_from(cluster, tp, at, SCAN_BYTES)
-        keys.update(r.key for r in records if r.key is not None and r.offset in offsets)
+        keys |= {r.key: r.offset for r in records if r.key is not None and r.offset in offsets}
     return keys
 
 

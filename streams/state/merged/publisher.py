@@ -44,6 +44,7 @@ from streams.cleanup_times import compaction_s
 from streams.state.merged.layout import TopicLayout
 from streams.state.merged.output import Delete, LeftOutError, Output, ReadContents
 from streams.state.merged.records import RESERVED_VERSIONS, home_of
+from streams.state.merged.repairs import Repairs
 from streams.state.merged.rounds import Rounds
 from streams.state.merged.takeover import POLL_S, WAIT_S, catch_up, check_not_foreign, foreign_error
 from streams.state.merged.watches import Bounds, KeyedWatch, OwnPartitionWatch, PublisherWatch
@@ -101,6 +102,7 @@ class MergedPublisher:
         behind_since_s: Since when something is waiting to be written, by the event loop's clock.
         left_out: Why an entity cannot be written, by id. Its last record stays.
         layout: Of the last attempt that got so far; without an id while there is no topic.
+        repairs: Of damage that the watch has found.
     """
 
     def __init__(self, shared: Publishing, owned: OwnedPartition, output: Output) -> None:
@@ -117,6 +119,7 @@ class MergedPublisher:
         self.behind_since_s: float | None = asyncio.get_running_loop().time()
         self.left_out: dict[str, str] = {}
         self.layout = TopicLayout("")
+        self.repairs = Repairs()
         self._shared = shared
         self._log = shared.log
         self._partition = owned.number
@@ -192,10 +195,9 @@ class MergedPublisher:
 
     def _new_watch(self) -> PublisherWatch:
         shared = self._shared
-        common = (self._log, shared.rounds, shared.id_prefix, self.layout, self._partition)
-        if self.layout.key_partitions:
-            return KeyedWatch(*common)
-        return OwnPartitionWatch(*common, shared.transactions)
+        kind = KeyedWatch if self.layout.key_partitions else OwnPartitionWatch
+        place = (self.layout, self._partition)
+        return kind(self._log, shared.rounds, shared.id_prefix, *place, shared.transactions)
 
     @property
     def _note(self) -> MergedNote:
@@ -289,7 +291,12 @@ class MergedPublisher:
     async def _check_topic(self, writer: AtomicWriter) -> None:
         """Notice what an idle writer would not: losses, foreign records, a raised size limit."""
         await self.output.confirm()
-        for key in await self._watch.doubtful_keys():
+        try:
+            doubtful_keys = await self._watch.doubtful_keys()
+        finally:
+            if self._watch.damage:
+                self.repairs.note(self._watch.damage, now_s())
+        for key in doubtful_keys:
             if not self.layout.key_partitions or self.output.is_ours(key):
                 self._on_changed(self.output.doubt(key))
         if self.left_out:

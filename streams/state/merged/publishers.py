@@ -114,6 +114,8 @@ def _trouble(publisher: MergedPublisher, behind_s: float) -> str:
     for entity_id, why in () if publisher.output.is_waiting else publisher.left_out.items():
         name = name_by_last_write(publisher.owned.state.read(entity_id), publisher.owned.number)
         return f"is outdated (entities: {len(publisher.left_out):,}): {name} {why}"
+    if cause := publisher.repairs.trouble(asyncio.get_running_loop().time()):
+        return f"is published again and again, because {cause}"
     if behind_s > BEHIND_S:
         return f"is {behind_s:.0f} s behind" if publisher.is_filled else "is being filled"
     return ""

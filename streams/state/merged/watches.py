@@ -38,18 +38,28 @@ class PublisherWatch(abc.ABC):
 
     Attributes:
         misplaced: A partition in which another producer has put a key that belongs elsewhere.
+        damage: What the last check has found, unless it may be our own aborted transaction.
     """
 
     def __init__(
-        self, log_: Log, rounds: Rounds, id_prefix: str, layout: TopicLayout, own: int
+        self,
+        log_: Log,
+        rounds: Rounds,
+        id_prefix: str,
+        layout: TopicLayout,
+        own: int,
+        transactions: SharedTransactions,
     ) -> None:
         self.misplaced: int | None = None
+        self.damage = ""
         self._log = log_
         self._rounds = rounds
         self._topic = rounds.topic
         self._id_prefix = id_prefix
         self._layout = layout
         self._own = own
+        self._transactions = transactions
+        self._abort_count = transactions.abort_count  # when records were last superseded
         self._partitions = layout.partitions_for(own)
         self._offsets: dict[int, range] = {}  # that each partition had, as far as we know
 
@@ -68,8 +78,10 @@ class PublisherWatch(abc.ABC):
 
     async def doubtful_keys(self) -> Collection[bytes]:
         """Return the keys for which consumers may have got a wrong record since the last call."""
+        self.damage = ""
         check = await self._rounds.check(self._partitions)
         if check.topic_id != self._layout.topic_id:
+            self.damage = "something keeps deleting the topic: stop that"
             raise LogUnavailableError(f"{self._topic} was recreated, and is filled again")
         bounds = self._ours(check.offsets)
         for number, (start, _, end, _) in bounds.items():
@@ -113,7 +125,15 @@ class PublisherWatch(abc.ABC):
                 f"{self._topic}/{number} has lost a transaction's marker, and is filled again"
             )
 
+    def _note_strays(self, keys: Collection[bytes], number: int, offset: int) -> None:
+        abort_count = self._transactions.abort_count
+        if keys and abort_count == self._abort_count:  # else they may be our own
+            log.warning("merged.foreign_records", partition=number, after=offset)
+            self.damage = "it keeps getting records of another producer, or aborted ones"
+        self._abort_count = abort_count
+
     def _loss(self, number: int) -> LogUnavailableError:
+        self.damage = "Kafka keeps losing or deleting its records: check its cleanup.policy"
         return LogUnavailableError(f"{self._topic}/{number} has lost records, and is filled again")
 
 
@@ -121,7 +141,8 @@ class OwnPartitionWatch(PublisherWatch):
     """The watch over a partition that has one publisher.
 
     Another producer's records show as offsets that our records and commit markers do not account
-    for. All keys since the last check are then doubtful.
+    for. So do the transactions of some brokers, such as Redpanda's. All records since the last
+    check are then read, and a key is doubtful unless its last record is a committed one of ours.
     """
 
     def __init__(
@@ -133,18 +154,16 @@ class OwnPartitionWatch(PublisherWatch):
         own: int,
         transactions: SharedTransactions,
     ) -> None:
-        super().__init__(log_, rounds, id_prefix, layout, own)
-        self._transactions = transactions
-        self._abort_count = transactions.abort_count  # when records were last superseded
+        super().__init__(log_, rounds, id_prefix, layout, own, transactions)
         self._unchecked = range(0)  # since the last check, if nobody else has written
+        self._committed: list[Sequence[int]] = []  # the offsets of our appends in `_unchecked`
         self._uncommitted = range(0)  # at the last check
 
     async def begin(self) -> Bounds:
         """See `PublisherWatch`."""
         bounds = await self._bounds()
         await self._accept(bounds, bounds)
-        end = bounds[self._own].high_watermark
-        self._unchecked = range(end, end)
+        self._note_checked(bounds[self._own].high_watermark)
         return bounds
 
     def note_read(self, contents: ReadContents) -> None:
@@ -155,6 +174,8 @@ class OwnPartitionWatch(PublisherWatch):
         super().note_written(append, offsets)
         taken = len(offsets) + 1  # with the commit marker
         self._unchecked = range(self._unchecked.start, self._unchecked.stop + taken)
+        span = range(offsets[0], offsets[-1] + 1)
+        self._committed.append(span if len(span) == len(offsets) else offsets)
 
     async def _doubtful_keys(self, check: TopicCheck, bounds: Bounds) -> Collection[bytes]:
         del check
@@ -165,17 +186,20 @@ class OwnPartitionWatch(PublisherWatch):
         if end > self._unchecked.stop:
             return await self._keys_in(range(self._unchecked.start, end))
         if stable == end == self._unchecked.stop:  # a pending marker could hide a record
-            self._unchecked = range(end, end)
+            self._note_checked(end)
         return ()
 
+    def _note_checked(self, end: int) -> None:
+        self._unchecked = range(end, end)
+        self._committed.clear()
+
     async def _keys_in(self, offsets: range) -> Collection[bytes]:
-        """Return all keys at these offsets, also those of aborted records."""
-        abort_count = self._transactions.abort_count
-        if abort_count == self._abort_count:  # else they may be our own
-            log.warning("merged.foreign_records", partition=self._own, after=offsets.start)
-        self._abort_count = abort_count
-        keys = await self._log.written_keys(self._topic, self._own, offsets.start, offsets.stop)
-        self._unchecked = range(offsets.stop, offsets.stop)
+        """Return the keys whose last record at these offsets is another producer's, or aborted."""
+        last = await self._log.written_keys(self._topic, self._own, offsets.start, offsets.stop)
+        ours = set[int]().union(*self._committed)
+        keys = [key for key, offset in last.items() if offset not in ours]
+        self._note_strays(keys, self._own, offsets.start)
+        self._note_checked(offsets.stop)
         return keys
 
 
@@ -187,9 +211,15 @@ class KeyedWatch(PublisherWatch):
     """
 
     def __init__(
-        self, log_: Log, rounds: Rounds, id_prefix: str, layout: TopicLayout, own: int
+        self,
+        log_: Log,
+        rounds: Rounds,
+        id_prefix: str,
+        layout: TopicLayout,
+        own: int,
+        transactions: SharedTransactions,
     ) -> None:
-        super().__init__(log_, rounds, id_prefix, layout, own)
+        super().__init__(log_, rounds, id_prefix, layout, own, transactions)
         self._last_bounds: Bounds = {}
         self._searched_to: dict[int, int] = {}
         self._latest: dict[int, tuple[int, NewRecord | LogRecord]] = {}  # ours, with its offset
@@ -240,6 +270,7 @@ class KeyedWatch(PublisherWatch):
         placed = [key for key in keys if self._layout.partition_of(key, self._own) == number]
         if len(placed) < len(keys):
             self.misplaced = number
+        self._note_strays(placed, number, offsets.start)
         return placed
 
     async def _check_kept(self, number: int) -> None:

@@ -501,6 +501,7 @@ class FakeBroker:
             transaction.require(epoch=header.producer_epoch, fenced="INVALID_PRODUCER_EPOCH")
             if tp not in transaction.partitions:
                 raise _RefusedError("INVALID_TXN_STATE")
+            self.cluster.begin_transaction(tp)
         last = (
             producer.latest[-1]
             if header.producer_epoch == producer.epoch and producer.latest

@@ -54,8 +54,8 @@ async def test_the_keys_of_a_range_are_told(log: Log) -> None:
     offsets = await writer.append(topic, 0, [NewRecord(key, None) for key in (b"a", b"b", b"c")])
     await writer.close()
 
-    assert await log.written_keys(topic, 0, 0, offsets[2]) == {b"a", b"b"}
-    assert await log.written_keys(topic, 0, offsets[1], offsets[2] + 1) == {b"b", b"c"}
+    assert await log.written_keys(topic, 0, 0, offsets[2]) == {b"a": offsets[0], b"b": offsets[1]}
+    assert {*await log.written_keys(topic, 0, offsets[1], offsets[2] + 1)} == {b"b", b"c"}
 
 
 async def test_the_keys_of_other_producers_are_told(log: Log) -> None:
@@ -251,7 +251,7 @@ async def test_what_a_killed_owner_had_under_way_is_decided_when_its_successor_i
         await producer.end(commit=True)
     (last,) = await successor.append(topic, 0, values("after"))
     assert await committed(cluster.log, topic, told=last) == [b"told", b"after"]
-    assert await cluster.log.written_keys(topic, 0, 0, last) == {b"key"}
+    assert {*await cluster.log.written_keys(topic, 0, 0, last)} == {b"key"}
     assert await cluster.log.stray_keys((topic, 0), range(last), "ours") == {b"key": end - 1}
     await killed.close()
     await successor.close()
