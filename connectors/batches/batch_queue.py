@@ -112,9 +112,7 @@ class BatchQueue:
         first = self._rest[0]
         self._offered = [read_header(first).record_count]
         if len(first) > self._limit_bytes:
-            cause = (
-                f"it has {len(first):,} bytes, and max.message.bytes allows {self._limit_bytes:,}"
-            )
+            cause = f"it has {len(first):,} bytes, and a batch may have {self._limit_bytes:,}"
             if not self._in_flight:
                 self._refuse_first(cause, is_too_large=True)
             return None

@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import logging
 from collections import defaultdict
+from collections.abc import Mapping
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final
@@ -31,6 +32,7 @@ from connectors.kafka.connections import CLOSE_S, FAILURES, shared_task
 from connectors.kafka.numbering import NUMBER_REFUSALS, BatchNumbering
 from connectors.kafka.overrides import using
 from connectors.kafka.protocol.error_codes import error_class, explain
+from connectors.kafka.request_size import UNLIMITED_BYTES, in_requests, request_limit
 from connectors.retries import backoff_s
 
 FETCH_WAIT_MS: Final = 1_000
@@ -173,8 +175,23 @@ class _ProduceHandler(SendProduceReqHandler):  # type: ignore[misc] # aiokafka i
         return bool(super()._can_retry(error, batch))
 
 
+class _ProduceRequests:
+    """aiokafka would put all batches for a broker into one request, whatever its size."""
+
+    def __init__(self, sender: "_Sender", batches: Mapping[Any, Any]) -> None:
+        requests = in_requests(
+            batches, lambda batch: batch._builder.size(), sender.request_bytes_max
+        )
+        self._handlers = [_ProduceHandler(sender, request) for request in requests]
+
+    async def do(self, node_id: int) -> None:
+        for handler in self._handlers:
+            await handler.do(node_id)
+
+
 class _Sender(Sender):  # type: ignore[misc] # aiokafka is untyped
-    _send_produce_req = using(Sender._send_produce_req, SendProduceReqHandler=_ProduceHandler)
+    _send_produce_req = using(Sender._send_produce_req, SendProduceReqHandler=_ProduceRequests)
+    request_bytes_max = UNLIMITED_BYTES
 
     def __init__(self, client: _Client, *, acks: int, txn_manager: Any, **options: Any) -> None:
         super().__init__(client, acks=acks, txn_manager=txn_manager, **options)
@@ -195,6 +212,7 @@ class Producer(AIOKafkaProducer):  # type: ignore[misc] # aiokafka is untyped
 
     def __init__(self, *, cluster_identity: ClusterIdentity | None = None, **settings: Any) -> None:
         self._init(**settings)
+        self._sender.request_bytes_max = request_limit(settings)
         if cluster_identity is not None:
             self.client.stay_with(cluster_identity)
 

@@ -19,6 +19,7 @@ from connectors.kafka.protocol.error_codes import broker_error, raise_for
 from connectors.kafka.protocol.group_requests import FindCoordinator
 from connectors.kafka.protocol.topic_ids import TopicQuestion
 from connectors.kafka.replacements import Replacements
+from connectors.kafka.request_size import request_limit
 from connectors.log import TopicPartition
 from connectors.topic_ids import NO_TOPIC_ID
 from schemas.errors import LogError, NoLeaderError, UnknownPartitionError
@@ -80,6 +81,7 @@ class Cluster:
         settings: aiokafka's connection settings, with `request_timeout_ms`.
 
     Attributes:
+        request_bytes_max: See `request_size`.
         topics: The last metadata of the topics that were asked for.
         old_format_topics: Those that stored message format v0 or v1 when they were last inspected.
         preferred: The broker that has last answered a question to any.
@@ -88,6 +90,7 @@ class Cluster:
 
     def __init__(self, settings: Mapping[str, Any]) -> None:
         self.timeout_s: float = settings["request_timeout_ms"] / 1_000
+        self.request_bytes_max = request_limit(settings)
         self.brokers: dict[int, Address] = {}
         self.racks: dict[int, str | None] = {}  # of the brokers that the last refresh listed
         self.topics: dict[str, TopicMetadata] = {}

@@ -328,7 +328,7 @@ class KafkaLog:
 
     async def written_keys(
         self, topic: str, partition: int, from_offset: int, to_offset: int
-    ) -> set[bytes]:
+    ) -> Mapping[bytes, int]:
         """See `Log`."""
         with mapped(f"read {topic}/{partition} uncommitted"):
             async with stall_timeout(self._append_timeout_s):
@@ -664,7 +664,7 @@ class KafkaLog:
         return metadata.partitions
 
     async def _check_size(self, topic: str, size: int) -> int:
-        """Return the topic's `max.message.bytes`, given the size of the largest batch.
+        """Return the topic's limit for a batch, given the size of the largest.
 
         What is too large must not be sent at all: a refused batch costs the producer. The limit
         is asked for once, and again before a refusal: the operator may have raised it.
@@ -677,7 +677,8 @@ class KafkaLog:
                 settings = (await describe_settings(self._cluster, [topic]))[topic]
             if isinstance(settings, LogError):
                 raise settings
-            self._limits[topic] = int(settings.effective.get("max.message.bytes", UNTOLD_BYTES))
+            message_bytes = int(settings.effective.get("max.message.bytes", UNTOLD_BYTES))
+            self._limits[topic] = min(message_bytes, self._cluster.request_bytes_max)
         check_size(topic, size, self._limits[topic])
         return self._limits[topic]
 

@@ -15,6 +15,7 @@ Mechanism = Literal[
     "PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "AWS_MSK_IAM", "GSSAPI"
 ]
 
+REQUEST_BYTES_MIN: Final = 1_000_000  # DWCP's own records may be nearly so large
 _SECTION_OF: Final = {"OAUTHBEARER": "oauth", "AWS_MSK_IAM": "aws", "GSSAPI": "kerberos"}
 _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 
@@ -145,6 +146,12 @@ class KafkaClientConfig(Section):
         ge=1_000,
         le=86_400_000,
         description="connections.max.idle.ms: keep it below a NAT's idle limit; none: 3 minutes",
+    )
+    max_request_size: int | None = Field(
+        None,
+        ge=REQUEST_BYTES_MIN,
+        le=(1 << 31) - 1,
+        description="max.request.size: bytes of the batches in a Produce request; none: no limit",
     )
     compression: Literal["zstd", "gzip", "lz4", "snappy", "none"] = Field(
         "zstd", description="codec of DWCP's own records: zstd, gzip, lz4, snappy, none"

@@ -4,6 +4,7 @@ import re
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
+from dwcp.config.kafka_client import REQUEST_BYTES_MIN
 from dwcp.mirrormaker.model import Cluster, Scope, Verdict, missing_key
 
 _JAAS: Final = "sasl.jaas.config"
@@ -22,6 +23,7 @@ _MECHANISMS: Final = (
     "OAUTHBEARER",
     "AWS_MSK_IAM",
 )
+_MAX_REQUEST: Final = "max.request.size"
 _MAX_IDLE: Final = "connections.max.idle.ms"
 _IDLE_LIMITS_MS: Final = (1_000, 86_400_000)
 _UNSUPPORTED_OPTIONS: Final = re.compile(
@@ -55,12 +57,21 @@ class ClientTranslator:
             client |= self._sasl()
         if _EVENT_HUBS in self._settings.text("bootstrap.servers"):
             client["compression"] = "gzip"  # the only codec that it takes
+            client["max_request_size"] = REQUEST_BYTES_MIN  # as Microsoft demands
+        elif _MAX_REQUEST in self._settings:
+            client["max_request_size"] = self._request_bytes()
         client |= {"client_id": self._client_id(), "rack": self._settings.text("client.rack")}
         if _MAX_IDLE in self._settings:
             idle_ms = self._settings.number(_MAX_IDLE, -1)
             least_ms, most_ms = _IDLE_LIMITS_MS  # a negative value means never
             client["max_idle_ms"] = max(least_ms, idle_ms) if 0 <= idle_ms < most_ms else most_ms
         return _without_blanks(client)
+
+    def _request_bytes(self) -> int:
+        size_bytes = self._settings.number(_MAX_REQUEST, REQUEST_BYTES_MIN)
+        if size_bytes < REQUEST_BYTES_MIN:
+            self._settings.warn(_MAX_REQUEST, f"DWCP needs {REQUEST_BYTES_MIN:,}, and uses that")
+        return max(size_bytes, REQUEST_BYTES_MIN)
 
     def _spelled(self, name: str) -> str:
         return self._cluster.spelling.login_prefix + name

@@ -210,7 +210,7 @@ def _target_connection(flows: Sequence[Flow], result: Translation) -> dict[str, 
 def _is_same(cluster: Cluster, connection: Mapping[str, Any], first: Mapping[str, Any]) -> bool:
     """Tell whether the first connection to a cluster can stand for another; warn of its id.
 
-    The first one takes the shorter idle time of the two.
+    The first one takes the shorter idle time of the two, and the smaller request size.
     """
     client, client_id = dict(connection["client"]), first["client"].get("client_id")
     if client.pop("client_id", client_id) != client_id:
@@ -218,8 +218,9 @@ def _is_same(cluster: Cluster, connection: Mapping[str, Any], first: Mapping[str
         cluster.settings.warn("client.id", f"ignored: a cluster gets one client id, and {used}")
     if client_id:
         client["client_id"] = client_id
-    if idle_ms := [c["max_idle_ms"] for c in (client, first["client"]) if "max_idle_ms" in c]:
-        client["max_idle_ms"] = first["client"]["max_idle_ms"] = min(idle_ms)
+    for name in ("max_idle_ms", "max_request_size"):
+        if limits := [given[name] for given in (client, first["client"]) if name in given]:
+            client[name] = first["client"][name] = min(limits)
     shares_brokers = {*connection["bootstrap"].split(",")} & {*first["bootstrap"].split(",")}
     rest = {**connection, "client": client, "bootstrap": first["bootstrap"]}
     return bool(shares_brokers) and rest == first

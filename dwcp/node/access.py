@@ -68,6 +68,8 @@ def kafka_client(kafka: KafkaConfig, name: str = "kafka") -> dict[str, Any]:
         settings["client_rack"] = client.rack
     if client.max_idle_ms is not None:
         settings["connections_max_idle_ms"] = client.max_idle_ms
+    if client.max_request_size is not None:
+        settings["max_request_size"] = client.max_request_size
     if client.is_encrypted:
         settings["ssl_context"] = rotating_context(f"{name}.client", client)
     if client.is_sasl:

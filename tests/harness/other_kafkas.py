@@ -1,8 +1,10 @@
 """Three clusters for `dwcp mirror run`. Import the fixture `site` to share them.
 
 A is Kafka 2.8 with ZooKeeper, and C another without topic ids. B is the current Kafka, behind a
-proxy that can announce the request versions of other clusters.
+proxy that can imitate other clusters.
 """
+
+import contextlib
 
 import pytest
 
@@ -27,11 +29,14 @@ class Site(TwoClusters):
         super().__init__(folder, self.old.bootstrap, self.current.direct_bootstrap)
         self.c = StockKafka(self.without_ids.bootstrap)
 
+    @contextlib.contextmanager
     def b_as(self, profile):
-        """Let B announce a profile of `api_versions`, or the one of that name, during a block."""
-        return self.current.proxy.capped(
-            getattr(api_versions, profile) if isinstance(profile, str) else profile
-        )
+        """Let B imitate a profile of `api_versions`, or the one of that name, during a block."""
+        name = profile if isinstance(profile, str) else ""
+        behaviour = api_versions.BEHAVIOURS.get(name, api_versions.Behaviour())
+        proxy = self.current.proxy
+        with proxy.capped(getattr(api_versions, name, profile)), proxy.behaving(behaviour):
+            yield
 
     def flow(self, source, target, topics, lines=""):
         """Return a file with that one flow."""

@@ -1,7 +1,13 @@
 """The cases that `tests/system/mirror/test_other_kafkas.py` has no time for."""
 
+import os
+import time
+
 import pytest
 
+from streams.mirror.topics.provisioner import RETRY_SETTINGS_S
+from tests.harness.faults.api_versions import Api
+from tests.harness.faults.kafka_proxy import Action
 from tests.harness.other_kafkas import WITHOUT_TRANSACTIONS, migrate, numbered, site, status_of
 from tests.harness.servers import call
 
@@ -20,6 +26,31 @@ def test_a_target(site, profile):
     with site.b_as(profile):
         said = migrate(site, "A", "B", "" if profile == "REDPANDA" else WITHOUT_TRANSACTIONS)
     assert ("b: its topics have no ids" in said) == (profile == "KAFKA_2_3")
+
+
+def test_a_backlog_fits_into_the_requests_of_event_hubs(site):
+    site.a.create("backlog", 4)
+    for partition in range(4):
+        site.a.write("backlog", [os.urandom(1_000) for _ in range(5_000)], partition)
+    lines = f"{WITHOUT_TRANSACTIONS}\nB.producer.max.request.size = 1000000"
+    with site.b_as("EVENT_HUBS"), site.mirror_run(site.flow("A", "B", "backlog", lines)) as run:
+        run.until(lambda: site.b.records("A.backlog") == site.a.records("backlog"), "the copy")
+    assert site.current.proxy.oversized_count == 0
+
+
+def test_a_mirror_does_not_alter_the_times_that_redpanda_has_shortened(site):
+    site.a.create("endless", settings={"retention.ms": str(2**63 - 1)})
+    site.a.write("endless", [b"a"])
+    with (
+        site.b_as("REDPANDA"),
+        site.current.proxy.fault(Api.INCREMENTAL_ALTER_CONFIGS, Action.DELAY, "endless") as altered,
+        site.mirror_run(site.flow("A", "B", "endless")) as run,
+    ):
+        run.until(lambda: site.b.values("A.endless") == [b"a"], "the copy")
+        time.sleep(2 * RETRY_SETTINGS_S)
+        status = status_of(run, "endless")
+    assert site.b.settings("A.endless")["retention.ms"] == "9223372036854"
+    assert (status["state"], status["warnings"], altered.hits) == ("up", [], 0)
 
 
 @pytest.mark.timeout(400)

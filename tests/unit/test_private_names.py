@@ -63,7 +63,7 @@ THEIRS = {
     driver.ThreadedProducer: "_new_producer publish_message",
     driver.Transport: "_really_create_topic",
     PartitionAssignor: "_perform_assignment",
-    Recovery: "_wait",
+    Recovery: "_wait _build_highwaters _build_offsets _seek_offsets",
     Conductor: "_tp_to_callback_lock",
     faust.App: "_create_directories _new_transport",
     faust.Stream: "_format_key",
@@ -75,7 +75,7 @@ THEIRS = {
 }
 # The files that reach into them, each with its own private names.
 OURS = {
-    "connectors/kafka/clients.py": "_routes _connecting _load _connect _failure_count _settings"
+    "connectors/kafka/clients.py": "_handlers _routes _connecting _load _connect _failure_count _settings"
     " _init _put_back",
     "connectors/kafka/broker_connection.py": "_replace_at_s _send_own _versions_of _transfer"
     " _connect_counting _send_untimed _report",
@@ -94,7 +94,7 @@ OURS = {
     "dwcp/faust/agents.py": "_run _actor _is_removed_already",
     "dwcp/faust/rebalancing.py": "_assign_existing",
     "connectors/kafka/faust_consumer.py": "_progress _committing _sought_in _opened_in _deliver"
-    " _collect_acks _remove_timeouts",
+    " _collect_acks _remove_timeouts _patient",
 }
 
 

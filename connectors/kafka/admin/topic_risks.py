@@ -19,7 +19,7 @@ _LIMITS: Final = {"delete": ("retention.ms", "retention.bytes"), "compact": (TOM
 # Kafka's lowest defaults. DWCP asks for more on some topics, but works with these.
 _ENOUGH: Final = {TOMBSTONE_MS: 86_400_000, SIZE_LIMIT: 1_000_000}
 # Operators also write the largest integer for -1, and Redpanda stores it as this many milliseconds.
-_UNLIMITED: Final = 9_223_372_036_854
+UNLIMITED_MS: Final = 9_223_372_036_854
 COSTS: Final[Mapping[str, str]] = {
     POLICY: "Kafka removes records that are still needed",
     "retention.ms": "Kafka deletes records after that time",
@@ -81,7 +81,7 @@ def is_enough(name: str, found: str, wanted: str) -> bool:
 
 def limit_of(value: str) -> float:
     """Return a setting's number; infinite for one that limits nothing."""
-    return int(value) if value.isdecimal() and int(value) < _UNLIMITED else math.inf
+    return int(value) if value.isdecimal() and int(value) < UNLIMITED_MS else math.inf
 
 
 def policies(value: str) -> set[str]:

@@ -11,7 +11,14 @@ from aiokafka import errors
 from aiokafka.admin.config_resource import ConfigResourceType
 from aiokafka.protocol.admin import AlterConfigsRequest
 
-from connectors.kafka.admin.topic_risks import MAX_LAG, SEGMENT, SIZE_LIMIT, limit_of
+from connectors.kafka.admin.topic_risks import (
+    MAX_LAG,
+    SEGMENT,
+    SIZE_LIMIT,
+    TOMBSTONE_MS,
+    UNLIMITED_MS,
+    limit_of,
+)
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.errors import log_error
 from connectors.kafka.protocol.error_codes import broker_error, explain
@@ -25,6 +32,7 @@ log = structlog.get_logger(__name__)
 TOPICS_PER_REQUEST: Final = 100  # decoding a larger response would stall the event loop
 POLL_S: Final = 0.05
 VISIBLE_POLLS: Final = 20  # for a change to show; Kafka may spell a value differently
+_LARGEST_INTEGER: Final = str((1 << 63) - 1)
 _SOURCE: Final = 3  # index in an entry, which begins with name and value
 _SOURCES: Final = {  # Kafka's config sources, except its defaults
     1: SettingSource.TOPIC,
@@ -90,10 +98,19 @@ async def describe_settings(
                 settings = results[topic] = Settings({}, {})
                 for entry in entries:
                     if (value := entry[1]) is not None:
-                        settings.effective[entry[0]] = value
+                        settings.effective[entry[0]] = _as_written(entry[0], value)
                         if source := _SOURCES.get(entry[_SOURCE]):
                             settings.sources[entry[0]] = source
     return results
+
+
+def _as_written(name: str, value: str) -> str:
+    """Undo Redpanda's shortening of the largest integer, so that a setting equals what we set.
+
+    Not for tombstones: Apache Kafka adds their retention to a time, which would overflow in a copy.
+    """
+    is_shortened = value == str(UNLIMITED_MS) and name.endswith(".ms") and name != TOMBSTONE_MS
+    return _LARGEST_INTEGER if is_shortened else value
 
 
 def topic_error(operation: str, topic: str, code: int, text: str | None = None) -> LogError:
@@ -135,10 +152,20 @@ async def alter_settings(cluster: Cluster, topic: str, changes: Changes) -> Refu
         return dict.fromkeys(changes, "the brokers lack IncrementalAlterConfigs: alter the topic")
     if accepted:
         await alter(accepted, validate_only=False)
-        await _wait_until(
+        stored = await _wait_until(
             cluster, topic, lambda own: all(own.get(k) == v for k, v in accepted.items())
         )
+        refused |= {} if stored is None else _not_stored(accepted, stored)
     return refused
+
+
+def _not_stored(accepted: Changes, stored: Mapping[str, str]) -> RefusedSettings:
+    """Callers would otherwise repeat these changes for ever, and report nothing."""
+    return {
+        name: f"Kafka has accepted it, but stores {stored.get(name, 'no value')}"
+        for name, value in accepted.items()
+        if stored.get(name) != value
+    }
 
 
 async def negotiate(wanted: Changes, validate: Validate) -> tuple[Changes, RefusedSettings]:
@@ -199,10 +226,14 @@ async def _accepted_part(wanted: Changes, validate: Validate) -> dict[str, str |
 
 async def _wait_until(
     cluster: Cluster, topic: str, is_visible: Callable[[Mapping[str, str]], bool]
-) -> None:
-    """Give the broker a moment to hear of a change from the controller."""
+) -> Mapping[str, str] | None:
+    """Give the broker a moment to hear of a change; return the topic's own settings, if told."""
+    own = None
     for _ in range(VISIBLE_POLLS):
         settings = (await describe_settings(cluster, [topic]))[topic]
-        if isinstance(settings, LogError) or is_visible(settings.own):
-            return
+        if isinstance(settings, LogError) or not settings.effective:
+            return None
+        if is_visible(own := settings.own):
+            break
         await asyncio.sleep(POLL_S)
+    return own

@@ -33,7 +33,8 @@ def check_size(topic: str, size: int, limit: int) -> None:
     if size > limit:
         raise RecordTooLargeError(
             f"a batch of {size:,} bytes exceeds max.message.bytes of {topic} ({limit:,}): split "
-            "the document, or raise the setting on this topic in every region"
+            "the document, or raise the setting on this topic in every region, and "
+            "kafka.client.max_request_size if that is lower"
         )
 
 

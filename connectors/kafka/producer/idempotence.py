@@ -33,6 +33,7 @@ from connectors.kafka.producer.receipts import Receipt
 from connectors.kafka.producer.round_size import RoundSize
 from connectors.kafka.protocol.error_codes import explain
 from connectors.kafka.protocol.requests import InitProducerId, Produce
+from connectors.kafka.request_size import in_requests
 from connectors.log import TopicPartition
 from connectors.throughput import FIRST_BYTES_PER_S, ROUND_S, Throughput
 
@@ -319,11 +320,25 @@ class IdempotentProducer:
     async def _produce_all(
         self, address: Address, offers: Mapping[TopicPartition, Sequence[_Offer]], lane: Lane
     ) -> list[dict[TopicPartition, ProduceRow]]:
-        """Send all at once; a request carries one batch of each partition."""
-        return await gather_or_cancel(
-            self._produce(address, {tp: o[n].parts for tp, o in offers.items() if n < len(o)}, lane)
-            for n in range(max(map(len, offers.values())))
+        """Send all at once. Return the responses to each partition's first batch, and so on."""
+        turns = range(max(map(len, offers.values())))
+        requests = [
+            (turn, request)
+            for turn in turns
+            for request in in_requests(
+                {tp: offered[turn] for tp, offered in offers.items() if turn < len(offered)},
+                lambda offer: offer.header.size_bytes,
+                self.cluster.request_bytes_max,
+            )
+        ]
+        responses = await gather_or_cancel(
+            self._produce(address, {tp: offer.parts for tp, offer in request.items()}, lane)
+            for _, request in requests
         )
+        by_turn: list[dict[TopicPartition, ProduceRow]] = [{} for _ in turns]
+        for (turn, _), response in zip(requests, responses, strict=True):
+            by_turn[turn] |= response
+        return by_turn
 
     async def _produce(
         self,

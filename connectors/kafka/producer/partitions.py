@@ -161,8 +161,9 @@ class Partitions:
                 failures[topic] = settings
                 continue
             message_bytes = int(settings.effective.get("max.message.bytes", UNTOLD_BYTES))
+            segment_bytes = int(settings.effective.get("segment.bytes", message_bytes))
             self._limits[topic] = _Limits(
-                min(message_bytes, int(settings.effective.get("segment.bytes", message_bytes))),
+                min(message_bytes, segment_bytes, self._cluster.request_bytes_max),
                 int(settings.effective.get("min.insync.replicas", 1)),
                 asyncio.get_running_loop().time(),
             )

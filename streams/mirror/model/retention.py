@@ -4,6 +4,7 @@ import math
 from collections.abc import Mapping
 from typing import Final
 
+from connectors.kafka.admin.topic_risks import limit_of
 from connectors.log import KEPT_AS_SHIPPED
 from streams.topics import FOREIGN_TIMES
 
@@ -107,8 +108,7 @@ def limits_in_force(settings: Settings) -> set[str]:
 
 def limit(settings: Settings, name: str) -> float:
     """Return a limit of retention or compaction; infinite if there is none."""
-    value = int(_value(settings, name))
-    return math.inf if value < 0 else value
+    return limit_of(_value(settings, name))
 
 
 def may_have_lost_tombstones(settings: Settings, age_ms: int) -> bool:

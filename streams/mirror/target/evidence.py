@@ -181,7 +181,10 @@ def bad_record(part: Range, written: Written) -> Problem | None:
         cause = Cause.RECORD_TOO_LARGE if refused.is_too_large else Cause.RECORD_REFUSED
         cure = f"change the settings of {refused.topic} to accept it"
         if refused.is_too_large:
-            cure = f"raise max.message.bytes of {refused.topic}, and segment.bytes if it is lower"
+            cure = (
+                f"raise max.message.bytes of {refused.topic}, and segment.bytes if it is lower. "
+                "A lower max.request.size of the client has to be raised too, with a restart"
+            )
         text = f"{refused}; mirroring goes on by itself once you {cure}"
         return Problem(cause, text, refused.offset + 1)
     if written.rest or not part.too_large_bytes:

@@ -1,10 +1,14 @@
-"""The request versions that other clusters announce, for `KafkaProxy.capped`.
+"""What other clusters do differently, for a `KafkaProxy` in front of Apache Kafka.
 
-A profile imitates a cluster's versions, not its behaviour: the broker behind it is Apache Kafka.
+A profile has the request versions that a cluster announces. `BEHAVIOURS` has the few other known
+differences that a proxy can imitate. `MemoryCluster.opening_offsets` imitates Redpanda's
+transactions.
 """
 
 import enum
+import math
 import struct
+from typing import NamedTuple
 
 UNSUPPORTED_VERSION = 35
 _FIRST_FLEXIBLE_API_VERSIONS = 3
@@ -231,3 +235,29 @@ def announcement(profile, request):
     body += b"".join(struct.pack(">hhh", api, *span) + no_tags for api, span in profile.items())
     body += (bytes(4) if version else b"") + no_tags  # the throttle time
     return len(body).to_bytes(4) + body
+
+
+class Behaviour(NamedTuple):
+    """How a cluster treats requests.
+
+    Attributes:
+        request_bytes_max: It closes the connection at a larger one.
+        shortens_times: It stores the largest integer as the longest time that it can count.
+    """
+
+    request_bytes_max: float = math.inf
+    shortens_times: bool = False
+
+    def as_stored(self, request):
+        """Return a request with the values that the cluster would store."""
+        has_settings = int.from_bytes(request[4:6]) in _WITH_SETTINGS
+        if self.shortens_times and has_settings:
+            return request.replace(b"9223372036854775807", b"0000009223372036854")
+        return request
+
+
+_WITH_SETTINGS = (Api.CREATE_TOPICS, Api.ALTER_CONFIGS, Api.INCREMENTAL_ALTER_CONFIGS)
+BEHAVIOURS = {  # by the name of a profile
+    "REDPANDA": Behaviour(shortens_times=True),  # clamp_to_duration_max, since 25.3
+    "EVENT_HUBS": Behaviour(request_bytes_max=1_046_528),
+}

@@ -1,7 +1,7 @@
 """The layer of the fault proxy that delays, drops and cuts single requests of Kafka's.
 
-It can also cap their versions. The broker has to advertise the proxy's port. Any thread may inject
-a `Fault`.
+It can also imitate other clusters. The broker has to advertise the proxy's port. Any thread may
+inject a `Fault`.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ import enum
 from dataclasses import dataclass
 
 from connectors.embedded.host import LOOPBACK, free_port
-from tests.harness.faults.api_versions import QUERY, Api, announced, announcement, shared
+from tests.harness.faults.api_versions import QUERY, Api, Behaviour, announced, announcement, shared
 from tests.harness.faults.proxy import FaultyLink
 from tests.harness.faults.relays import serving
 from tests.harness.waiting import pause_s, until
@@ -62,7 +62,8 @@ class KafkaProxy(FaultyLink):
     def __init__(self, broker_port):
         port = free_port()
         super().__init__(LOOPBACK, port)
-        self.accepted_count = 0
+        self.accepted_count = self.oversized_count = 0
+        self._behaviour = Behaviour()
         self._far_end = f"{LOOPBACK}:{port}"
         self._broker_port = broker_port
         self._faults = []
@@ -102,6 +103,15 @@ class KafkaProxy(FaultyLink):
             self._profile = None
             assert not self._beyond_profile, f"not announced: {sorted(self._beyond_profile)}"
 
+    @contextlib.contextmanager
+    def behaving(self, behaviour):
+        """Imitate a `Behaviour` during the block."""
+        self._behaviour = behaviour
+        try:
+            yield
+        finally:
+            self._behaviour = Behaviour()
+
     async def _serve(self, reader, writer):
         """Handle one request at a time, as a broker does."""
         self.accepted_count += 1
@@ -111,6 +121,10 @@ class KafkaProxy(FaultyLink):
                     request = await _read_frame(reader)
                     if not self._is_announced(request):
                         return  # as a broker does
+                    if len(request) > self._behaviour.request_bytes_max:
+                        self.oversized_count += 1
+                        return
+                    request = self._behaviour.as_stored(request)
                     fault = self._fault_for(request)
                     if fault and not await self._apply(fault, request, reader):
                         return

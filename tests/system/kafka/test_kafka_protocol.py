@@ -9,10 +9,11 @@ import pytest
 from connectors.batches.record_batch import ZSTD, rebuilt
 from connectors.kafka.admin.quotas import PRODUCE
 from connectors.kafka.log import KafkaLog
-from connectors.log import Append, EpochOffset, PartitionOffsets, TopicSpec
-from schemas.errors import LogError, LogUnavailableError, NoLeaderError
+from connectors.log import Append, EpochOffset, NewRecord, PartitionOffsets, TopicSpec
+from schemas.errors import LogError, LogUnavailableError, NoLeaderError, RecordTooLargeError
 from tests.harness.clusters import new_topic, values
 from tests.harness.copying import copy, in_batches, source_records, stored
+from tests.harness.faults.api_versions import BEHAVIOURS
 from tests.harness.faults.broker import FrontedBroker
 from tests.harness.faults.kafka_proxy import Action, Api
 from tests.harness.kafka import unique_topic
@@ -193,3 +194,30 @@ async def test_a_lost_marker_is_replaced_before_the_opposite_one_can_take_its_pl
     assert await committed_values(aborted) == [b"0"]
     assert await committed_values(idle) == [b"0", b"1"]
     assert await committed_values(retried) == [b"0"]
+
+
+async def test_no_request_exceeds_max_request_size(site):
+    records = [NewRecord(None, os.urandom(200_000)) for _ in range(3)]
+    with site.proxy.behaving(BEHAVIOURS["EVENT_HUBS"]):
+        async with log_of(site, max_request_size=1_000_000) as log:
+            topic = await new_topic(log, 8, max_message_bytes=str(8 << 20))
+            writer = await log.open_writer(unique_topic("writer"))
+            await asyncio.gather(*(log.append(topic, number, records) for number in range(8)))
+            offsets = await writer.append_all([Append(topic, n, records) for n in range(8)])
+            for append in (log.append, writer.append):
+                with pytest.raises(RecordTooLargeError, match="max_request_size"):
+                    await append(topic, 0, [NewRecord(None, os.urandom(1_100_000))])
+            await writer.close()
+
+    assert (offsets, site.proxy.oversized_count) == ([[3, 4, 5]] * 8, 0)
+
+
+async def test_a_setting_that_is_stored_as_another_value(site, log):
+    endless = dict.fromkeys(("retention.ms", "delete.retention.ms"), str(2**63 - 1))
+    topic = await new_topic(log, 1)
+    with site.proxy.behaving(BEHAVIOURS["REDPANDA"]):
+        refused = await log.alter_topic_settings(topic, endless)
+
+    assert refused == {"delete.retention.ms": "Kafka has accepted it, but stores 9223372036854"}
+    described = (await log.inspect_topics([topic]))[topic]
+    assert described.own_settings["retention.ms"] == endless["retention.ms"]

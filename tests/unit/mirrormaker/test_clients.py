@@ -104,6 +104,7 @@ def login(flow):
                 "username": "$ConnectionString",
                 "password": {"env": "MM2_B_PASSWORD"},
                 "compression": "gzip",
+                "max_request_size": 1_000_000,
             },
         ),
     ],
@@ -225,3 +226,10 @@ async def test_a_providers_changed_file_applies_to_the_next_login(
             await until(lambda: any(map(is_warning, logs)), 10, "a warning")
 
     assert login.spellings() == ["third"]
+
+
+@pytest.mark.parametrize("prefix", ["B.", "B.producer.", "A->B.producer.override."])
+@pytest.mark.parametrize(("value", "size_bytes"), [(1_048_576, 1_048_576), (5_000, 1_000_000)])
+def test_the_request_size_reaches_the_client(flow, prefix, value, size_bytes):
+    kafka = flow(f"{prefix}max.request.size = {value}").config["kafka"]
+    assert kafka_client(KafkaConfig(**kafka))["max_request_size"] == size_bytes
