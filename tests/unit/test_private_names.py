@@ -75,8 +75,8 @@ THEIRS = {
 }
 # The files that reach into them, each with its own private names.
 OURS = {
-    "connectors/kafka/clients.py": "_handlers _routes _connecting _load _connect _failure_count _settings"
-    " _init _put_back",
+    "connectors/kafka/clients.py": "_routes _connecting _load _connect _failure_count _settings"
+    " _init _put_back _handlers",
     "connectors/kafka/broker_connection.py": "_replace_at_s _send_own _versions_of _transfer"
     " _connect_counting _send_untimed _report",
     "connectors/kafka/faust_transport.py": "_is_abort_marker _copy_outcome",
