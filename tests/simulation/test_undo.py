@@ -19,6 +19,7 @@ from streams.state.history import checkpoints
 from streams.state.history.io import keeper, undoer
 from streams.state.history.io.history import StateHistory
 from streams.state.partitions.appending.log_writer import OwnLogWriter
+from streams.state.tables.io.partition import TablePartition
 from streams.topics import HISTORY, REPLICA, STATE
 from tests.harness.cli import typed
 from tests.harness.erasures import carried_out, erase, request_erasure
@@ -376,6 +377,31 @@ async def test_rows_keep_their_bytes_and_those_of_a_dropped_table_stay_away():
         assert (await typed("table drop orders --yes", east.node)).exit_code == 0
         assert counts(await undo(east, f"--prefix orders/ --to {before} --yes")) == (0, 0, 0)
         assert await documents(east, f"--prefix orders/ --at {before}") == {}
+
+
+@SLOW
+async def test_a_peers_backlog_of_rows_stops_an_undo():
+    async with sites("east", "west", node_count=2) as (east, west):
+        await east.region.world.start()
+        west.create()
+        await west.add()
+        west.produce("a", {"good": 1})
+        await west.shows({"a": {"good": 1}})
+        await asyncio.sleep(3)
+        before, load, may_load = await moment(), TablePartition.load, asyncio.Event()
+
+        async def load_later(*arguments, **options):
+            await may_load.wait()
+            return await load(*arguments, **options)
+
+        with patch.object(TablePartition, "load", load_later):
+            west.produce("a", {"bad": 1})
+            await asyncio.sleep(0.1)
+            line = f"--prefix orders/ --to {before} --yes"
+            assert "west has not loaded all" in await refusal(east.region, f"undo {line}")
+            may_load.set()
+        assert counts(await undo(east.region, line)) == (1, 0, 0)
+        await west.shows({"a": {"good": 1}})
 
 
 @SLOW

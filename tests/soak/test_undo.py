@@ -138,7 +138,7 @@ async def test_a_bad_deploy_is_undone_after_compaction_and_a_restart(tmp_path):
         await write(west.broker.bootstrap, ((f"items/{n}", None) for n in range(1_000, 1_100)))
         await write(west.broker.bootstrap, (item(-number, 1) for number in range(1, 101)))
         _, erased, _ = await command(
-            "erase", "items/7", "--url", west.url, "--search-s=0", "--json"
+            "erase", "items/7", "--url", west.url, "--search-s=1", "--json"
         )
         assert not json.loads(erased)["waiting"]
         del good["items/7"]

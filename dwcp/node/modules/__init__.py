@@ -109,7 +109,7 @@ def _with_state_and_links(node: Node, mirror: Mirror) -> list[Module]:
 
         placement = PlacementModule(node, state, links)
     services = ServicesModule(node, state, links.exchange, consensus.keys, running_mirror)
-    history = HistoryModule(node, state, links.exchange, tables.tables, erasures)
+    history = HistoryModule(node, state, links.exchange, services, tables.tables, erasures)
     writers = (tables.settle_erasures, history.undoer.settle)
     erasure = ErasureModule(
         node, state, links.exchange, services, consensus.keys, mirror, writers, erasures

@@ -1,7 +1,10 @@
 """The module that keeps the history of state, serves past times, and undoes."""
 
+from functools import partial
+
 from connectors.supervisor import supervised
 from dwcp.node.module import Module, Node, Server
+from dwcp.node.modules.services import ServicesModule
 from dwcp.node.modules.state import StateModule
 from schemas.partitioning import key_space_of
 from streams.erasure.ages import Judge
@@ -11,13 +14,14 @@ from streams.erasure.scrubbing import stale_origins
 from streams.state.crdt.entity import Entity
 from streams.state.gossip.exchange import Exchange
 from streams.state.history.checkpoints import Schedule
+from streams.state.history.io.backlogs import TableBacklogs
 from streams.state.history.io.history import StateHistory
 from streams.state.history.io.keeper import Keeper
 from streams.state.history.io.undoer import Undoer
 from streams.state.tables.io.tables import Tables
 from streams.state.tables.rows import row_type_of
 from streams.topics import TopicSettings, history_spec
-from streams.web.state.history import HistoryRoutes
+from streams.web.state.history import HistoryRoutes, ask_loaded_ages
 
 
 class HistoryModule(Module):
@@ -26,10 +30,17 @@ class HistoryModule(Module):
     health_name = "state"
 
     def __init__(
-        self, node: Node, state: StateModule, exchange: Exchange, tables: Tables, ledger: Ledger
+        self,
+        node: Node,
+        state: StateModule,
+        exchange: Exchange,
+        services: ServicesModule,
+        tables: Tables,
+        ledger: Ledger,
     ) -> None:
         self._node = node
         self._state = state
+        self._services = services
         self._tables = tables
         self._ledger = ledger
         self._history = StateHistory(state.partitions, self._is_removed)
@@ -41,7 +52,13 @@ class HistoryModule(Module):
     def routes(self, server: Server) -> None:
         """See `Module`."""
         manager, config = self._state.partitions, self._node.config.state
-        HistoryRoutes(manager, self._history, self.undoer, server.forwarder).add_to(server.web)
+        backlogs = TableBacklogs(
+            self._tables,
+            self._services.queries,
+            partial(ask_loaded_ages, server.forwarder),
+        )
+        routes = HistoryRoutes(manager, self._history, self.undoer, backlogs, server.forwarder)
+        routes.add_to(server.web)
         if config.enabled:
             count, hours = config.partition_count, config.retention_hours
             spec = history_spec(TopicSettings(count, self._node.replication_factor, hours))

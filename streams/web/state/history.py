@@ -11,10 +11,11 @@ from typing import Any, Final
 from aiohttp import web
 
 from connectors.json_lines import CHUNK_BYTES
-from schemas.errors import DwcpError, InvalidChangeError, PartitionNotHeldError
+from schemas.errors import DwcpError, InvalidChangeError, NotYetError, PartitionNotHeldError
 from schemas.levels import STATE_HISTORY
 from schemas.past_times import past_time_ms, time_text
 from streams.settings_keys import SettingPrefix
+from streams.state.history.io.backlogs import LoadedAges, TableBacklogs
 from streams.state.history.io.history import StateHistory
 from streams.state.history.io.undoer import Undoer, UndoPlan
 from streams.state.history.spans import (
@@ -42,11 +43,17 @@ class HistoryRoutes:
     """The routes of one node."""
 
     def __init__(
-        self, manager: PartitionManager, history: StateHistory, undoer: Undoer, forwarder: Forwarder
+        self,
+        manager: PartitionManager,
+        history: StateHistory,
+        undoer: Undoer,
+        backlogs: TableBacklogs,
+        forwarder: Forwarder,
     ) -> None:
         self._manager = manager
         self._history = history
         self._undoer = undoer
+        self._backlogs = backlogs
         self._forwarder = forwarder
         self._settings = manager.settings_view
         self._partition_count = manager.view.store.partition_count
@@ -58,7 +65,7 @@ class HistoryRoutes:
         bind(app, api.SHOW_SPANS, self._show_spans)
 
     async def _show_spans(self, _: Call) -> dict[str, Any]:
-        return {"spans": await self._history.spans()}
+        return {"spans": await self._history.spans(), "loaded_ages_s": self._backlogs.own_ages()}
 
     async def _list(self, call: Call[api.PastQuery]) -> web.StreamResponse:
         query = call.query
@@ -91,6 +98,10 @@ class HistoryRoutes:
             remedy = "give a past time that is later than `to`, such as that of a dry run"
             raise InvalidChangeError("planned", time_text(plan.planned_ms), remedy)
         await self._wait(spans, partial(behind_error, planned_ms=plan.planned_ms))
+        age_s = (_now_ms(await self._ask_for_spans()) - plan.planned_ms) / 1_000
+        if await self._backlogs.wait(plan.prefix, age_s):  # the last rows have yet to arrive
+            spans = await self._ask_for_spans()
+            await self._wait(spans, partial(behind_error, planned_ms=_now_ms(spans)))
         return await _send(call, self._lead_undo(call, plan, is_resumed=is_resumed))
 
     async def _plan(
@@ -182,6 +193,15 @@ class HistoryRoutes:
             spans = await self._ask_for_spans()
         if error := error_of(spans):
             raise error
+
+
+async def ask_loaded_ages(forwarder: Forwarder) -> list[LoadedAges]:
+    """Return `TableBacklogs.own_ages` of the region's other nodes; raises `NotYetError`."""
+    answers, silent = await forwarder.survey(api.SHOW_SPANS)
+    if silent:
+        cause = f"the node {silent[0]} does not answer"
+        raise NotYetError(cause).logged_as(cause)
+    return [answer["loaded_ages_s"] for answer in answers]
 
 
 async def _send(call: Call[Any, Any], lines: _Lines) -> web.StreamResponse:
