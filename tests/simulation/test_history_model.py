@@ -18,6 +18,7 @@ from tests.harness.simulated.history import documents, dump, put, undo, write
 from tests.harness.simulated.tables import sites
 
 STEP_S = 0.2
+LOAD_S = 0.6  # of a key's records in one fetch, only the last becomes a row
 
 
 class Model:
@@ -39,8 +40,6 @@ class Model:
     def _apply(self, entities, change):
         if "document" in change:
             entities[change["entity"]] = change["document"]
-            return
-        if "discard" in change and "tags" not in entities.get(change["entity"], ()):
             return
         document = entities.setdefault(change["entity"], {})
         for path, value in change.get("patch", {}).items():
@@ -88,6 +87,7 @@ async def take_step(dice, site, model, number, *, is_cut):
         row = dice.choice([{"v": number}, {"v": number}, None])
         site.produce(key := dice.choice("jk"), row)
         model.note(put(f"orders/{key}", row))
+        await asyncio.sleep(LOAD_S)
     elif kind < 0.3:
         change = put(f"a/event-{dice.randrange(2)}", {"v": number})
         model.note(change, time_ms := wall_ms() - age_ms)
@@ -115,8 +115,10 @@ async def test_dumps_of_past_times_equal_the_model(seed, monkeypatch):
         for site in each:
             site.create()
             await site.add()
-        model.note(first := put("a/array", {"list": [0, 1], "name": "x"}))
-        await write(world["east"], first)
+        empty = (put(f"a/mixed-{number}", {}) for number in range(3))
+        for change in (put("a/array", {"list": [0, 1], "name": "x"}), *empty):
+            model.note(change)
+            await write(world["east"], change)
         await asyncio.sleep(3)
         for number in range(90):
             if number == 30:

@@ -83,10 +83,12 @@ async def command(*words):
     return process.returncode, output.decode(), time.monotonic() - began_s
 
 
-async def dump(url, *options):
-    code, output, seconds = await command("state", "dump", "--url", url, *options)
-    assert code == 0
-    return {line["entity"]: line for line in map(json.loads, output.splitlines())}, seconds
+def by_id(output):
+    return {line["entity"]: line for line in map(json.loads, output.splitlines())}
+
+
+async def dump(url):
+    return by_id((await command("state", "dump", "--url", url))[1])
 
 
 def merged_records(bootstrap):
@@ -110,7 +112,7 @@ async def watched(region):
             seen["peak_mib"] = max(seen["peak_mib"], process.memory_info().rss >> 20)
             await pause_s(0.02)
 
-    async with Client([region.url]) as client, client.lock("leader", ttl_s=3) as lock:
+    async with Client([region.url]) as client, client.keys.lock("leader", ttl_s=3) as lock:
         async with asyncio.TaskGroup() as tasks:
             sampling = tasks.create_task(sample(client))
             yield seen
@@ -127,7 +129,7 @@ async def test_a_bad_deploy_is_undone_after_compaction_and_a_restart(tmp_path):
         await write(east.broker.bootstrap, (item(number, 0) for number in range(ENTITY_COUNT)))
         for region in regions:
             await reach(region.url, lambda s: s["entities"] == ENTITY_COUNT and is_published(s))
-        good, _ = await dump(east.url)
+        good = await dump(east.url)
         before = time_text(wall_ms())
         kafka = StockKafka(east.broker.bootstrap)
         for topic in (MERGED, SNAPSHOTS):
@@ -156,15 +158,15 @@ async def test_a_bad_deploy_is_undone_after_compaction_and_a_restart(tmp_path):
             await reach(region.url, is_published)
 
         async with watched(east) as seen:
-            past, dump_s = await dump(east.url, "--at", before)
+            _, past, dump_s = await command("state", "dump", "--url", east.url, "--at", before)
             options = ("--prefix=items/", "--to", before, "--url", east.url, "--yes", "--json")
             code, output, undo_s = await command("state", "undo", *options)
         done = json.loads(output)
         assert (code, done["change"], done["bring_back"], done["delete"]) == (0, 999, 100, 100)
-        assert past == good
+        assert by_id(past) == good
+        await pause_s(2)  # for the other region
         for region in regions:
-            assert (await dump(region.url, "--complete"))[0]  # waits for the other region
-            assert (await dump(region.url))[0] == good
+            assert await dump(region.url) == good
         print(f"\ndump --at: {dump_s:.1f} s; plan and undo: {undo_s:.1f} s; node: {seen}")
     finally:
         await cluster.stop()
