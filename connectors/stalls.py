@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from contextvars import ContextVar
+from types import TracebackType
 from typing import Final
 
 ProgressListener = Callable[[float], None]
@@ -38,10 +39,15 @@ class _StallTimeout:
         self._outer = PROGRESS.get()
         PROGRESS.set(self._on_progress)
 
-    async def __aexit__(self, *outcome: object) -> None:
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         self._is_open = False
         PROGRESS.set(self._outer)
-        await self._timeout.__aexit__(*outcome)
+        await self._timeout.__aexit__(kind, error, trace)
 
     def _on_progress(self, bytes_per_s: float) -> None:
         if not self._is_open:  # tasks that were started in the block may outlive it

@@ -6,7 +6,7 @@ from io import BytesIO
 import pytest
 from aiokafka.protocol import types
 
-from connectors.kafka.protocol.fields import CompactText, Fields, Items, TaggedFields
+from connectors.kafka.protocol.fields import CompactText, NullableArray, PackedStruct, TaggedFields
 
 NUMBERS = (("a", types.Int8), ("b", types.Int16), ("c", types.Int64), ("d", types.Boolean))
 TAG = (3, "epoch", types.Int32)
@@ -18,10 +18,10 @@ LISTS = (None, [], [1], [*range(126)], [*range(127)])
     ("ours", "theirs", "values"),
     [
         (CompactText(), types.CompactString("utf-8"), TEXTS),
-        (Items(types.Int32, is_flexible=True), types.CompactArray(types.Int32), LISTS),
-        (Items(types.Int32, is_flexible=False), types.Array(types.Int32), LISTS),
+        (NullableArray(types.Int32, is_flexible=True), types.CompactArray(types.Int32), LISTS),
+        (NullableArray(types.Int32, is_flexible=False), types.Array(types.Int32), LISTS),
         (
-            Fields(*NUMBERS, ("text", CompactText()), ("e", types.Int32)),
+            PackedStruct(*NUMBERS, ("text", CompactText()), ("e", types.Int32)),
             types.Schema(*NUMBERS, ("text", types.CompactString("utf-8")), ("e", types.Int32)),
             [(-128, 32_767, -(2**63), True, "a", -1), (0, 0, 0, False, None, 0)],
         ),
@@ -47,4 +47,4 @@ def test_known_tags_are_read_and_others_skipped():
 
 def test_a_number_beyond_its_type_is_refused():
     with pytest.raises(ValueError, match="128"):
-        Fields(*NUMBERS).encode((128, 0, 0, False))
+        PackedStruct(*NUMBERS).encode((128, 0, 0, False))

@@ -19,7 +19,6 @@ A second fault can still abort committed records:
   sees the transaction open and later aborted; otherwise the aborted changes may stay applied.
 """
 
-import functools
 from collections import OrderedDict
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -43,10 +42,9 @@ class Purpose(Enum):
     OTHER = 0  # abort markers, or a writer of a release before 0.6.0
 
     @classmethod
-    @functools.lru_cache  # each shared transaction has its owners described
     def of(cls, timeout_ms: int) -> "Purpose":
         """Return the purpose that a transaction timeout states."""
-        return next((p for p in cls if p.value == timeout_ms % _PURPOSE_MS), cls.OTHER)
+        return _PURPOSES.get(timeout_ms % _PURPOSE_MS, cls.OTHER)
 
     @classmethod
     def restoring(cls, outcome: Outcome) -> "Purpose":
@@ -57,6 +55,9 @@ class Purpose(Enum):
         """Return a timeout that states this purpose. It rounds down, as brokers have a maximum."""
         wanted_ms = max(wanted_ms, _PURPOSE_MS)
         return wanted_ms - (wanted_ms - self.value) % _PURPOSE_MS
+
+
+_PURPOSES: Final = {purpose.value: purpose for purpose in Purpose}
 
 
 class TransactionState(Enum):

@@ -22,7 +22,7 @@ _MORE: Final = 0x80  # in each byte of a varint but its last
 _NO_TAGS: Final = b"\0"
 
 
-class Fields(types.Schema):  # type: ignore[misc] # aiokafka is untyped
+class PackedStruct(types.Schema):  # type: ignore[misc] # aiokafka is untyped
     """A struct without tagged fields. Numbers that follow each other take one step."""
 
     def __init__(self, *fields: tuple[str, Any]) -> None:
@@ -96,7 +96,7 @@ class CompactText(types.CompactString):  # type: ignore[misc] # aiokafka is unty
         return encoded.decode()
 
 
-class Items(types.Array):  # type: ignore[misc] # aiokafka is untyped
+class NullableArray(types.Array):  # type: ignore[misc] # aiokafka is untyped
     """An array, which may be null."""
 
     def __init__(self, kind: Any, *, is_flexible: bool) -> None:

@@ -17,7 +17,7 @@ from aiokafka.protocol.struct import Struct
 from aiokafka.protocol.types import Schema, String
 
 from connectors.kafka.protocol.capabilities import Api, Versions, lack_text
-from connectors.kafka.protocol.fields import CompactText, Fields, Items, TaggedFields
+from connectors.kafka.protocol.fields import CompactText, NullableArray, PackedStruct, TaggedFields
 
 NEVER: Final = 1 << 15  # as a version
 TAGS: Final = TaggedFields()
@@ -28,7 +28,7 @@ _encoded_text: Final[Callable[[str | None], bytes]] = functools.lru_cache(String
 
 def schema(**fields: Any) -> Schema:
     """Return a struct of these fields."""
-    return Fields(*fields.items())
+    return PackedStruct(*fields.items())
 
 
 class _Absent(NamedTuple):
@@ -64,7 +64,9 @@ class Version(NamedTuple):
 
     def array(self, item: Any = None, /, **fields: Any) -> Any:
         """Return an array of one type, or of structs with these fields."""
-        return Items(schema(**fields) if item is None else item, is_flexible=self.is_flexible)
+        return NullableArray(
+            schema(**fields) if item is None else item, is_flexible=self.is_flexible
+        )
 
     def since(self, first: int, kind: Any, default: Any = None, *, last: int = NEVER) -> Any:
         """Return the type of a field that only some versions have."""
@@ -127,8 +129,8 @@ class _Response(Struct):  # type: ignore[misc] # aiokafka is untyped
 
     @classmethod
     def decode(cls, data: BytesIO) -> Self:
-        response = cls.__new__(cls)
-        vars(response).update(zip(cls.SCHEMA.names, cls.SCHEMA.decode(data), strict=True))
+        response = object.__new__(cls)
+        response.__dict__.update(zip(cls.SCHEMA.names, cls.SCHEMA.decode(data), strict=True))
         return response
 
 
