@@ -84,6 +84,20 @@ async def test_both_directions_work_and_a_forgotten_mapping_costs_seconds():
         assert world.nats["edge"].open_count == 10  # two sessions with four data streams each
 
 
+@pytest.mark.long
+async def test_idle_data_streams_that_the_nat_forgets_again_and_again_cost_seconds():
+    async with behind_nat(rare=Timers.CONSOLE | Timers.FAUST) as world:
+        await world.start()
+        for number in range(9):  # more are lost than a receiver takes in one session
+            await pause_s(6)
+            world.nats["edge"].forget(idle_s=3)
+            for region in world:  # too large for the control connection
+                document = {"noise": world.dice.randbytes(100_000).hex()}
+                change = {"entity": f"{region}-{number}", "document": document}
+                await region.node.post("/state", {"changes": [change]})
+            assert await exchange_all(world) < 9
+
+
 @pytest.mark.long_except("RANDOM")
 @pytest.mark.parametrize("policy", [None, *list(Policy)[:3]], ids=lambda p: p and p.name)
 async def test_several_nodes_on_each_side_reach_each_other_after_a_kill_on_each(policy):

@@ -1,6 +1,7 @@
 """A region that can only dial out, and the certificates that its links need."""
 
 import asyncio
+import time
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -47,7 +48,7 @@ class Nat:
     def __init__(self, region):
         self.region = region
         self.dropped_count = 0
-        self._mapped = []
+        self._mapped = {}  # each connection's inner end, and when that last sent
         self._network = region.world.network
         loop = asyncio.get_running_loop()
         self._connect = loop.sock_connect
@@ -59,12 +60,21 @@ class Nat:
         """How many of the region's connections to link ports are open."""
         return len(set(self._mapped).intersection(self._network.sockets.values()))
 
-    def forget(self):
-        """Drop all that travels on the present connections from now on, and tell neither end."""
-        for ends in self._network.connections:
-            if ends[0] in self._mapped:
-                for end in ends:
-                    end.stall(_FOR_EVER_MS)
+    def forget(self, idle_s=0):
+        """Drop all that travels on connections that were idle so long, and tell neither end."""
+        for inner, outer in self._network.connections:
+            if inner in self._mapped and self._mapped[inner] <= time.monotonic() - idle_s:
+                inner.stall(_FOR_EVER_MS)
+                outer.stall(_FOR_EVER_MS)
+
+    def _map(self, inner):
+        send = inner.send
+
+        def send_and_note(data):
+            self._mapped[inner] = time.monotonic()
+            return send(data)
+
+        self._mapped[inner], inner.send = time.monotonic(), send_and_note
 
     async def _route(self, near, place):
         source = getattr(near.owner, "region", None)  # the test itself has none
@@ -73,5 +83,5 @@ class Nat:
             self.dropped_count += 1
             await asyncio.Future()
         if source is self.region and place[1] == LINK_PORT:
-            self._mapped.append(near)
+            self._map(near)
         await self._connect(near, place)
