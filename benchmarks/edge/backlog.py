@@ -29,7 +29,8 @@ def backlog_rates(
     progress: Callable[[str], None],
 ) -> dict[str, list[float]]:
     """Return the payload's Mbit/s in alternating runs. Another commit gets only ordinary ones."""
-    rates: dict[str, list[float]] = {ORDINARY: []} | ({} if commit else {DIALS_IN: []})
+    kinds = [ORDINARY] if commit else [ORDINARY, DIALS_IN]
+    rates: dict[str, list[float]] = {kind: [] for kind in kinds}
     with (
         tempfile.TemporaryDirectory(prefix="dwcp-edge-") as folder,
         contextlib.closing(WanRegion(network, "a", Path(folder))) as hub,
