@@ -9,6 +9,7 @@ from streams import topics
 from streams.state.records.previews import PREVIEW_OFFSET
 from streams.state.records.replication import Origin, origin_headers
 from streams.state.records.stretches import copy_stretches, own_stretches
+from streams.state.snapshots import receipts
 from tests.harness.events import event, put
 
 CHANGE = event(put("e", "{}"))
@@ -17,7 +18,9 @@ RARE = {
     "a mark": {"value": MARK},
     "a switch": {"value": SWITCH},
     "a tombstone": {"value": None},
-    "a header": {"headers": (("trace", b"1"),)},
+    "a request": {"headers": (("traceparent", b"1"), (receipts.HEADER, b"1"))},
+    "a named schema": {"value": b"data", "headers": (("__value_schema_id", b"\0\0\0\0\1"),)},
+    "large headers": {"headers": (("traceparent", bytes(topics.SHIPPED_BYTES_MAX)),)},
     "an original": {"value": b"\0\0\0\0\1framed"},
     "too large": {"key": bytes(topics.SHIPPED_BYTES_MAX)},
 }
@@ -37,7 +40,8 @@ def offsets(stretches):
 
 @pytest.mark.parametrize("fields", RARE.values(), ids=RARE)
 def test_a_rare_record_of_our_log_stands_alone_or_ends_the_run(fields):
-    records = [own(3), own(4), own(5, value=b'{"entity": "e"}'), own(6, **fields), own(7), own(8)]
+    records = [own(3), own(4), own(5, value=b'{"entity": "e"}'), own(6, **fields), own(7)]
+    records.append(own(8, headers=(("traceparent", b"1"),)))
 
     assert offsets(own_stretches("ams", records, 1, lambda _: True)) == [[4, 5], [6], [7, 8]]
     assert offsets(own_stretches("ams", records, 1, lambda _: False)) == [[4, 5]]

@@ -29,6 +29,7 @@ from streams.state.records.replication import (
 
 # A transaction's marker takes one offset. More may be aborted records, or records that are gone.
 MARKER_OFFSETS: Final = 1
+_OUR_HEADERS: Final = "dwcp"  # begins the name of each header that a node acts on
 
 
 class Stretch(NamedTuple):
@@ -95,7 +96,9 @@ def _usual_own(records: Sequence[LogRecord], start: int) -> list[Entry]:
     next_offset = records[start].offset
     for index in range(start, len(records)):
         offset, time_ms, key, value, headers = records[index]
-        if headers or not value or value == MARK or not 0 <= offset - next_offset <= MARKER_OFFSETS:
+        if not value or value == MARK or not 0 <= offset - next_offset <= MARKER_OFFSETS:
+            break
+        if headers and not _has_harmless_headers(records[index]):
             break
         if value[:HEADER_BYTES] not in known_headers and (value == SWITCH or form_of(value)):
             break
@@ -104,6 +107,15 @@ def _usual_own(records: Sequence[LogRecord], start: int) -> list[Entry]:
         entries.append((offset, time_ms, value, None))
         next_offset = offset + 1
     return entries
+
+
+def _has_harmless_headers(record: LogRecord) -> bool:
+    """Tell whether they are only the producer's own, such as a trace, and name no schema."""
+    for name, _ in record.headers:
+        if name.startswith(_OUR_HEADERS):
+            return False
+    is_small = record.size_bytes <= topics.SHIPPED_BYTES_MAX
+    return is_small and not form_of(record.value, record.headers)
 
 
 def _copies_at(like: Origin, copies: Sequence[LogRecord], index: int) -> list[Entry]:

@@ -128,7 +128,7 @@ class Amender:
     def apply(self, stretch: Stretch, is_late: Callable[[], bool]) -> Outcome:
         """As `PartitionState.apply_some`, for our log. It reviews what no earlier owner has."""
         region, records, entries = stretch
-        first = records[0]  # a record with headers is alone, and so is a switch
+        first = records[0]  # a record with one of our headers is alone, and so is a switch
         if first.headers and first.offset >= self._state.vector.get(region, 0):
             self._snapshots.receipts.note(first)
         if region not in self._state.switches:
