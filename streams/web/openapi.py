@@ -31,10 +31,8 @@ from streams.web.api.operation import (
     all_operations,
     refusal,
 )
+from streams.web.generators import SCHEMAS, Json, fit_to_generators, operation_id
 
-Json = dict[str, Any]
-
-_SCHEMAS: Final = "#/components/schemas/"
 _INTRODUCTION: Final = """\
 State, links and the console's data of one node; any node of a region answers for all of it.
 
@@ -68,7 +66,7 @@ _GENERIC_RESPONSES: Final = {
     for name, text, schema in (
         ("Object", "Done", {"type": "object"}),
         ("Page", "A page", {"type": "object", "required": ["next"], "properties": {"next": _NEXT}}),
-        ("Error", "An error with its reason", {"$ref": _SCHEMAS + "Error"}),
+        ("Error", "An error with its reason", {"$ref": SCHEMAS + "Error"}),
     )
 }
 _SHARED_PARAMETERS: Final = {  # by an operation that has them
@@ -110,6 +108,7 @@ def _build() -> str:
             "schemas": describer.named_schemas(),
         },
     }
+    fit_to_generators(document)
     return json.dumps(document)
 
 
@@ -137,20 +136,18 @@ class _Describer:
         self._types = list(used)
         together: Any = tuple.__class_getitem__(tuple(self._types))
         adapter = TypeAdapter[Any](together, config=ConfigDict(use_attribute_docstrings=True))
-        root = adapter.json_schema(ref_template=_SCHEMAS + "{model}", schema_generator=_Generator)
+        root = adapter.json_schema(ref_template=SCHEMAS + "{model}", schema_generator=_Generator)
         self._schemas: list[Json] = root["prefixItems"]
         self._named: Json = root["$defs"]
         self._inlined: set[str] = set()
 
     def named_schemas(self) -> Json:
-        named = {name: schema for name, schema in self._named.items() if name not in self._inlined}
-        for schema in named.values():
-            _omit_unset(schema)
-        return named
+        return {name: schema for name, schema in self._named.items() if name not in self._inlined}
 
     def operation(self, operation: AnyOperation) -> Json:
         responses = {str(status): self.response(answer) for status, answer in _answers(operation)}
         parts: Json = {
+            "operationId": operation_id(operation.method, operation.template),
             "summary": operation.summary,
             "description": operation.description,
             "security": [{}] if operation.permission is Permission.ANYBODY else None,
@@ -172,6 +169,9 @@ class _Describer:
             response["content"] = {answer.media_type: {"schema": schema}}
         if other := answer.other_media_type:
             response["content"][other] = {"schema": self._schema(_UNTYPED[other])}
+        if answer.media_type == LINES:
+            # Java's client goes by the first type, and would take the first line for the answer.
+            response["content"][LINES] = response["content"].pop(LINES)
         return response
 
     def _parameters(self, operation: AnyOperation) -> Iterator[Json]:
@@ -184,7 +184,7 @@ class _Describer:
             schema = {"type": "boolean", "default": False, "description": operation.dry_run_text}
             yield {"name": "dry_run", "in": "query"} | _parameter(schema)
         for place, model in (("query", operation.query), ("header", operation.headers)):
-            model_name = self._schema(model)["$ref"].removeprefix(_SCHEMAS)
+            model_name = self._schema(model)["$ref"].removeprefix(SCHEMAS)
             self._inlined.add(model_name)
             fields = self._named[model_name]
             for name, schema in fields["properties"].items():
@@ -269,13 +269,6 @@ def _answers(operation: AnyOperation) -> list[tuple[int, Answer]]:
     if operation.answerer is not Answerer.NODE:
         implied[503] = refusal(f"Such as when {operation.answerer.value} is not available")
     return sorted({**implied, **operation.answers}.items())
-
-
-def _omit_unset(schema: Json) -> None:
-    """A generated Go client would send an unset field as null, which may delete something."""
-    for name, field in schema.get("properties", {}).items():
-        if {"type": "null"} in field.get("anyOf", ()) and name not in schema.get("required", ()):
-            field["x-omitempty"] = True
 
 
 def _other_errors(operation: AnyOperation) -> Json:

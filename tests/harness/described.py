@@ -32,10 +32,10 @@ class Description:
         }
 
     def has(self, method, path):
-        return self._route(method, path) is not None
+        return self.route(method, path) is not None
 
     def response(self, method, path, status):
-        responses = self._responses[method, self._route(method, path)]
+        responses = self._responses[method, self.route(method, path)]
         keys = (str(status), f"{status // 100}XX", "default")
         response = next(responses[key] for key in keys if key in responses)
         if "$ref" in response:
@@ -44,7 +44,7 @@ class Description:
 
     def check(self, method, path, status, headers, text):
         path = path.partition("?")[0]
-        operation = method, self._route(method, path)
+        operation = method, self.route(method, path)
         response = self.response(method, path, status)
         assert all(name in headers for name in response.get("headers", ())), operation
         schema = response["content"][headers["Content-Type"].partition(";")[0]]["schema"]
@@ -59,11 +59,11 @@ class Description:
         operation = method, path.partition("?")[0]
         shape = operation, _shape(json.loads(text))
         if shape not in self._valid_shapes:
-            media_type, *_ = self._responses[operation]["200"]["content"]
+            *_, media_type = self._responses[operation]["200"]["content"]
             self.check(*operation, 200, {"Content-Type": media_type}, text)
             self._valid_shapes.add(shape)
 
-    def _route(self, method, path):
+    def route(self, method, path):
         routes = [route for verb, route in self._responses if verb == method]
         matching = (r for r in routes if re.fullmatch(re.sub(r"{\w+}", "(?s:.+)", r), path))
         return max(matching, key=len, default=None)

@@ -1,12 +1,13 @@
 """The description of the HTTP API names exactly the routes of a node, and suits generators."""
 
+import itertools
 import json
 import re
 import subprocess
 import sys
 
 from streams.web import openapi
-from streams.web.api.operation import LINES, all_operations
+from streams.web.api.operation import JSON, LINES, all_operations
 from tests.harness.described import published
 from tests.harness.operations import record
 from tests.harness.operations.examples import AREAS, Request
@@ -131,3 +132,83 @@ def test_a_go_client_can_parse_every_answer():
 
         assert "default" not in responses or LINES not in responses["200"].get("content", ()), name
         assert all("type" in header["schema"] for header in headers.values()), name
+
+
+def schemas_in(value):
+    """Yield every object within a part of the description."""
+    if isinstance(value, dict):
+        yield value
+    if isinstance(value, dict | list):
+        for member in value.values() if isinstance(value, dict) else value:
+            yield from schemas_in(member)
+
+
+def named_schemas_of(key):
+    """Return the named schemas that a key of the operations refers to, at any depth."""
+    components = document()["components"]
+    found = {}
+    unread = [operation.get(key) for _, operation in described_operations()]
+    while unread:
+        for section, name in re.findall(r'"#/components/(\w+)/(\w+)"', json.dumps(unread.pop())):
+            if (section, name) not in found:
+                found[section, name] = components[section][name]
+                unread.append(found[section, name])
+    return {name: schema for (section, name), schema in found.items() if section == "schemas"}
+
+
+def test_every_operation_has_a_name_of_its_own():
+    names = {name: operation["operationId"] for name, operation in described_operations()}
+
+    assert len(set(names.values())) == len(names)
+    assert names["GET /state/{entity}"] == "getStateEntity"
+    assert names["POST /mirror/forget-acls"] == "postMirrorForgetAcls"
+
+
+def test_a_java_client_reads_every_integer_whole():
+    integers = (schema for schema in schemas_in(document()) if schema.get("type") == "integer")
+
+    assert {schema.get("format") for schema in integers} == {"int64"}
+
+
+def test_a_java_client_has_no_enum_of_booleans_which_would_not_compile():
+    booleans = (schema for schema in schemas_in(document()) if schema.get("type") == "boolean")
+
+    assert not [schema for schema in booleans if schema.keys() & {"const", "enum"}]
+
+
+def test_a_java_client_sends_no_field_that_it_leaves_unset():
+    sent = [
+        f"{name}.{key}"
+        for name, schema in named_schemas_of("requestBody").items()
+        for key, field in schema.get("properties", {}).items()
+        if key not in schema.get("required", ())
+        and not field.keys() & {"$ref", "anyOf", "allOf", "x-nullable"}
+        and field.get("type") in ("array", "object", None)
+    ]
+
+    assert not sent
+
+
+def test_a_java_client_accepts_the_keys_of_a_later_release():
+    closed = [
+        name
+        for name, schema in named_schemas_of("responses").items()
+        if "properties" in schema and schema.get("additionalProperties") is not True
+    ]
+
+    assert not closed
+
+
+def test_a_java_client_does_not_take_the_first_line_for_a_whole_list():
+    for name, operation in described_operations():
+        assert list(operation["responses"]["200"].get("content", ()))[:1] != [LINES], name
+
+
+def test_no_answer_passes_for_an_earlier_choice_of_its_union():
+    """Clients take the first choice whose required keys an answer has."""
+    named = document()["components"]["schemas"]
+    for name, operation in described_operations():
+        schema = operation["responses"]["200"].get("content", {}).get(JSON, {}).get("schema", {})
+        choices = [named[choice["$ref"].rpartition("/")[2]] for choice in schema.get("anyOf", ())]
+        for earlier, later in itertools.combinations(choices, 2):
+            assert set(earlier["required"]) - later["properties"].keys(), (name, later["title"])

@@ -42,6 +42,7 @@ TYPED_BY: Final = {
     ],
     "docs/security.md": ["tests/simulation/network/test_security_guides.py"],
     "docs/services/faust.md": ["tests/system/programs/test_service_guides.py"],
+    "docs/services/java.md": ["tests/system/programs/test_java_guide.py"],
     "docs/services/moving-vms.md": ["tests/system/programs/test_raft_and_move_guides.py"],
     "docs/services/raft.md": ["tests/system/programs/test_raft_and_move_guides.py"],
     "docs/services/testing.md": ["tests/system/programs/test_service_guides.py"],

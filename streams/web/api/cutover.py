@@ -223,7 +223,7 @@ CUTOVER: Final = mirror_change(
     "/mirror/cutover",
     "Store the step that a cutover has reached; grant and aborting are also carried out",
     CutoverStep,
-    Answer(StepAnswer, Plan),
+    Answer(Plan, StepAnswer),
     example={"from": "eu-west", "topic": "orders", "step": "fence", "begin": True},
     query=CutoverStepQuery,
     dry_run=DryRun.IN_URL,

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from aiokafka import AIOKafkaProducer
 
-from connectors.embedded.jars import ensure_jars
 from dwcp.demo.cluster import DemoRegion
 from tests.harness.asking import until_document
 from tests.harness.repository import ROOT
@@ -21,16 +20,13 @@ def command(language: str) -> tuple[list[str], Path]:
     """Return how to run a language's example, and where."""
     if language == "python":
         return [sys.executable, "produce.py"], FOLDER
-    program = shutil.which({"java": "java", "go": "go"}[language])
+    program = shutil.which(language)
     if program is None:
         pytest.skip(f"there is no {language} on this machine")
-    if language == "go":
-        return [program, "run", "."], FOLDER / "go"
-    jars = ":".join(map(str, ensure_jars()))
-    return [program, "-cp", jars, "Produce.java"], FOLDER
+    return [program, "run", "."], FOLDER / "go"
 
 
-@pytest.mark.parametrize("language", ["python", "java", "go"])
+@pytest.mark.parametrize("language", ["python", "go"])
 async def test_a_copied_producer_works(east: DemoRegion, language: str) -> None:
     words, folder = command(language)
     entity = f"vm-{language}"
