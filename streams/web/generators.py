@@ -11,6 +11,7 @@ from typing import Any, Final
 Json = dict[str, Any]
 
 SCHEMAS: Final = "#/components/schemas/"
+_ANY_VALUE: Final = "AnyValue"
 _NULL: Final = {"type": "null"}
 
 
@@ -25,6 +26,7 @@ def operation_id(method: str, template: str) -> str:
 def fit_to_generators(document: Json) -> None:
     """Change the schemas of a whole description in place."""
     named = document["components"]["schemas"]
+    named[_ANY_VALUE] = {}
     operations = [
         operation for methods in document["paths"].values() for operation in methods.values()
     ]
@@ -60,7 +62,8 @@ def _leave_unset(field: Json) -> None:
     if field.get("type") in ("array", "object"):
         field["x-nullable"] = True
     elif field.keys() <= {"description"}:
-        field["allOf"] = [{}]
+        field["allOf"] = [{"$ref": SCHEMAS + _ANY_VALUE}]
+        field["x-go-type-skip-optional-pointer"] = True  # or the reference makes it `*any` in Go
 
 
 def _allow_new_keys(schema: Json) -> None:

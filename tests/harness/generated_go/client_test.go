@@ -104,7 +104,7 @@ func TestListsAndDeletes(t *testing.T) {
 
 func TestConditions(t *testing.T) {
 	etag := read(t, "disk", change(t, api.Change{Entity: "disk", Document: &object{}})).JSON200.Etag
-	known := &api.GetStateEntityParams{IfNoneMatch: etag}
+	known := &api.GetStateEntityParams{IfNoneMatch: &etag}
 	check(t, must(newClient().GetStateEntityWithResponse(t.Context(), "disk", known)).StatusCode(), 304)
 
 	var body api.PostStateJSONBody
