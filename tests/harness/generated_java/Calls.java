@@ -32,8 +32,8 @@ class Calls {
 
     static void text() throws Exception {
         Map<String, Object> document = Map.of("city", "Z\u00fcrich \ud83c\udf0d");
-        EntityRead read = written(new Change().entity("caf\u00e9").document(document));
-        check(read.getEntity(), "caf\u00e9");
+        EntityRead read = written(new Change().entity("k\u00f6ln").document(document));
+        check(read.getEntity(), "k\u00f6ln");
         check(read.getDocument(), document);
     }
 
