@@ -74,7 +74,9 @@ async def answers_of(area):
             answer = await stage.attempt(example, request)
             route = published().route(request.method, request.path)
             is_public = route and "between nodes" not in example.name
-            if is_public and answer.status == 200 and answer.media_type == JSON:
+            is_json = answer.status == 200 and answer.media_type == JSON
+            # The description has no model, and bounds that Gson would round.
+            if is_public and is_json and route != "/openapi.json":
                 answers.append((operation_id(request.method, route), answer.json))
     return answers
 

@@ -4,6 +4,7 @@ import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.TreeMap;
 import java.util.UUID;
 import java.util.function.Predicate;
 import org.apache.avro.Schema;
@@ -46,7 +47,7 @@ public class Example {
         System.out.println("power: " + document.get("power"));
 
         var entities = follow(bootstrap, copy -> document.equals(copy.get(ID)));
-        System.out.println("merged: " + entities.get(ID));
+        System.out.println("merged: " + new TreeMap<>(entities.get(ID)));
     }
 
     static DefaultApi connect(String url) {
@@ -92,7 +93,7 @@ public class Example {
     }
 
     /** Keeps a copy of all documents by id, and returns it once `isDone`. A service would go on. */
-    static Map<String, Object> follow(String bootstrap, Predicate<Map<String, Object>> isDone) throws IOException {
+    static Map<String, Map<?, ?>> follow(String bootstrap, Predicate<Map<String, ?>> isDone) throws IOException {
         Schema schema = new Schema.Parser().parse(Example.class.getResourceAsStream("/dwcp.MergedEntity.avsc"));
         var decoder = new BinaryMessageDecoder<GenericRecord>(GenericData.get(), schema);
         Map<String, Object> settings = Map.of(
@@ -100,7 +101,7 @@ public class Example {
                 "isolation.level", "read_committed",
                 "auto.offset.reset", "earliest",
                 "allow.auto.create.topics", false);
-        Map<String, Object> entities = new HashMap<>();
+        Map<String, Map<?, ?>> entities = new HashMap<>();
         try (var consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new ByteArrayDeserializer())) {
             // No group: a copy in memory needs every partition, from its start.
             consumer.assign(consumer.partitionsFor("dwcp.merged").stream()
