@@ -36,3 +36,8 @@ def key_space_of(entity_id: str) -> str:
     """Return what an entity's id has before its first `/`; empty if it has none."""
     space, slash, _ = entity_id.partition("/")
     return space if slash else ""
+
+
+def reaches_into(prefix: str, key_space: str) -> bool:
+    """Tell whether an id with a prefix can be in a key-space."""
+    return prefix.startswith(f"{key_space}/") or key_space.startswith(prefix)

@@ -164,6 +164,40 @@ async def test_writes_after_the_plan_win_and_a_busy_counter_is_named():
             }
 
 
+@SLOW
+async def test_bad_adds_that_later_writes_disguise_are_named():
+    async with started("east") as (east,):
+        await write(east, *({"entity": name, "add": {"/n": 10}} for name in ("s/even", "s/both")))
+        before = await moment()
+        await write(east, *({"entity": f"s/{n}", "add": {"/n": -1}} for n in ("even", "new")))
+        await write(east, {"entity": "s/both", "add": {"/n": -1}, "patch": {"/bad": 1}})
+
+        async def write_later():
+            await write(east, *({"entity": f"s/{n}", "add": {"/n": 1}} for n in ("even", "both")))
+            await write(east, put("s/new", {"v": 1}))  # it keeps the counter
+
+        with after_the_plan(write_later):
+            done = await undo(east, f"--prefix s/ --to {before}", 1)
+        doubtful = {line["entity"] for line in done["left"] if line["needs_attention"]}
+        assert doubtful == {"s/even", "s/both", "s/new"}
+        wanted = {"s/even": {"n": 10}, "s/both": {"n": 10}, "s/new": {"v": 1, "n": -1}}
+        assert await documents(east) == wanted
+
+
+@SLOW
+async def test_a_set_that_a_concurrent_counter_hides_is_undone_too():
+    async with started("east", "west") as world:
+        east, west = world
+        await write(east, put("s/1", {"v": 1}))
+        before = await moment()
+        world.cut("east", "west")
+        await write(west, {"entity": "s/1", "add": {"/x": 3}})
+        await write(east, {"entity": "s/1", "insert": {"/x/tags": ["bad"]}})
+        world.heal()
+        await undo(east, f"--prefix s/ --to {before} --yes")
+        assert await documents(west) == {"s/1": {"v": 1}}
+
+
 async def test_a_repeat_after_an_interruption_uses_the_same_times(monkeypatch):
     monkeypatch.setattr(undoer, "PORTION_ENTITIES", 1)
     async with started("east") as (east,):
@@ -354,6 +388,64 @@ async def test_an_undo_sends_nothing_where_its_writer_forbids_it():
         await undo(east, f"--prefix s/ --to {before} --yes")
         assert await documents(west) == {"s/1": {"good": 1}}
         assert await documents(north) == await documents(north, f"--at {before}") == {}
+
+
+@SLOW
+async def test_a_region_that_lacks_a_key_spaces_past_does_not_undo_it():
+    residency = {"key_spaces": {"s": ["east"], "own": []}}
+    async with started("east", "west", residency=residency) as (east, west):
+        await asyncio.sleep(15)
+        await write(east, put("s/1", {"good": 1}), put("own/1", {"good": 1}))
+        before = await moment()
+        await write(west, put("s/1", {"bad": 1}), put("own/1", {"bad": 1}))
+        for prefix in ("s/1", "s/", "''"):
+            text = await refusal(west, f"undo --prefix {prefix} --to {before} --yes")
+            assert "run the undo in east" in text
+        assert counts(await undo(west, f"--prefix own/ --to {before} --yes")) == (0, 0, 1)
+        assert counts(await undo(east, f"--prefix '' --to {before} --yes")) == (1, 0, 0)
+        assert await documents(east) == {"s/1": {"good": 1}, "own/1": {"good": 1}}
+
+
+@SLOW
+async def test_a_region_that_keeps_its_state_undoes_only_its_own_writes():
+    settings = merged(LEAN, {"state": {"partition_count": 2}})
+    async with World(["east", "west"], settings=settings, rare=Timers.BESIDE_STATE) as world:
+        east, west = world
+        west.configure(state={"replicated": False})
+        await world.start()
+        await asyncio.sleep(15)
+        await write(east, put("s/1", {"good": 1}), put("s/2", {"good": 1}))
+        before = await moment()
+        await write(east, put("s/1", {"bad": 1}))
+        await write(west, put("s/2", {"bad": 1}))
+        (left,) = (await undo(west, f"--prefix s/ --to {before} --yes", 1))["left"]
+        assert (left["entity"], "run the undo in east" in left["left"]) == ("s/1", True)
+        await undo(east, f"--prefix s/ --to {before} --yes")
+        for region in world:
+            assert await documents(region) == {"s/1": {"good": 1}, "s/2": {"good": 1}}
+
+
+@SLOW
+async def test_rows_that_were_reprocessed_with_their_old_timestamps_are_undone():
+    async with sites("east", "west") as (east, west):
+        await east.region.world.start()
+        east.create()
+        await east.add()
+        good = {"a": {"good": 1}, "b": {"good": 2}}
+        for key, row in good.items():
+            east.produce(key, row)
+        await east.shows(good)
+        await asyncio.sleep(3)
+        before = await moment()
+        for number in range(2):
+            east.produce("a", {"bad": number}, age_ms=HOUR_MS)
+            east.produce("b", None, age_ms=HOUR_MS)
+            await east.shows({"a": {"bad": number}})
+        for site in (east, west):
+            found = await documents(site.region, f"--prefix orders/ --at {before}")
+            assert found == {f"orders/{key}": row for key, row in good.items()}
+        assert counts(await undo(west.region, f"--prefix orders/ --to {before} --yes")) == (1, 1, 0)
+        await east.shows(good)
 
 
 @SLOW

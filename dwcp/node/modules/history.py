@@ -46,7 +46,11 @@ class HistoryModule(Module):
         self._history = StateHistory(state.partitions, self._is_removed)
         self._regions = regions = Regions(node.membership, exchange.router)
         self.undoer = Undoer(
-            state.partitions, self._history, lambda: state.producer, regions.would_spread
+            state.partitions,
+            self._history,
+            lambda: state.producer,
+            node.membership,
+            regions.would_spread,
         )
 
     def routes(self, server: Server) -> None:

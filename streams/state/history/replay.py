@@ -6,6 +6,9 @@ although it arrived later. So does an event of 11:30 that was produced at 13:00.
 
 No write counts from later than its append. So an amendment stays with its change, even if it is
 stamped above a write from a clock that was ahead.
+
+A row that replaces a later one of its input's partition gets that row's stamp, as when a producer
+reprocesses old records. That stamp tells no time of its own, so the row counts from its append.
 """
 
 import contextlib
@@ -24,6 +27,7 @@ from streams.state.crdt.coverage import Coverage
 from streams.state.crdt.outcomes import Position, changes_of
 from streams.state.crdt.partition import BUCKET_COUNT, PartitionState, bucket_of
 from streams.state.records.replication import read_origin
+from streams.state.tables.stamps import has_lane
 
 _ENDLESS: Final = 1 << 62
 _PLAIN_IDS: Final = (event_header("StateBatch"), event_header("StateChange"))  # unescaped in them
@@ -96,7 +100,7 @@ class Past:
         """Return what counts of a record that was appended after our time, if anything does."""
         producer, decoded = changes_of(event, position.region)
         changes = [*decoded]
-        times_ms = [_written_ms(change, position.time_ms) for change in changes]
+        times_ms = [self._counted_ms(change, position) for change in changes]
         if max(times_ms, default=0) <= self._time_ms:  # also a switch of the merge rules
             return event
         for change, written_ms in zip(changes, times_ms, strict=True):
@@ -109,6 +113,15 @@ class Past:
             for change, written_ms in zip(changes, times_ms, strict=True)
         ]
         return encode_event("StateBatch", {"producer": producer, "changes": kept})
+
+    def _counted_ms(self, change: StateChange, position: Position) -> int:
+        """Return a time by which to select a change that was appended after our time."""
+        stamp = change["hybrid_timestamp"]
+        if stamp and has_lane(stamp) and "steps" not in change:
+            row = self.state.entities.get(change["entity_id"])
+            if row and row.version and row.version[:2] == (stamp, position.region):
+                return self._time_ms + 1  # an undo beats its stamp, however late it was appended
+        return _written_ms(change, position.time_ms)
 
     def _note_written(self, entity_id: str) -> None:
         if entity_id.startswith(self._prefix) and bucket_of(entity_id) in self._buckets:

@@ -125,8 +125,9 @@ class Undoing:
         """Return what to do with an entity as it is shown now; None if nothing."""
         present = EntityContent.of(entity, self._opened)
         if past is None:
-            return None if present is None else self._delete(entity)
-        if present and present.has_values_of(past) and present.kinds == past.kinds:
+            return None if present is None else self._delete(present, entity)
+        is_alike = present and present.has_values_of(past) and present.kinds == past.kinds
+        if present and is_alike and not self._busy_counters(present, entity):
             return None
         if present is None and past.deadline_ms <= self._planned_ms:
             return UndoStep(UndoAction.LEAVE, _EXPIRED, is_harmless=True)
@@ -156,21 +157,21 @@ class Undoing:
         if stamp == self.put_stamp:
             return self._after_put(past, present, entity)
         if stamp > self.put_stamp:
-            has_kept_fields = bool(present and present.typed)  # with the bad writes in them
-            return UndoStep(UndoAction.LEAVE, _LATER, is_harmless=not has_kept_fields)
+            return _replaced(present)
         if present is None:
             return UndoStep(UndoAction.BRING_BACK, "", _put(entity, past, _whole(past)))
         return self._change(past, present, entity)
 
-    def _delete(self, entity: Entity) -> UndoStep:
+    def _delete(self, present: EntityContent, entity: Entity) -> UndoStep:
         if self._has_later_write(entity):  # a tombstone would hide a later patch
             is_replaced = entity.version is not None and entity.version.stamp > self.put_stamp
-            return UndoStep(UndoAction.LEAVE, _LATER, is_harmless=is_replaced)
+            return _replaced(present) if is_replaced else UndoStep(UndoAction.LEAVE, _LATER)
         written = {"entity": entity.entity_id, "type": entity.entity_type, "document": None}
         return UndoStep(UndoAction.DELETE, "", written)
 
     def _change(self, past: EntityContent, present: EntityContent, entity: Entity) -> UndoStep:
         equal = {field.path for field in present.typed if _is_among(field, past.typed)}
+        equal -= self._busy_counters(present, entity)
         busy = {path for path in present.kinds.keys() - equal if self._is_busy(entity, path)}
         document = _without(past, equal | busy)
         if any(is_mentioned(document, path) for path in busy):  # it would replace their parent
@@ -200,9 +201,19 @@ class Undoing:
         fields = entity.fields
         return any(fields[k].version.stamp > self._mark_stamp for k in fields.overlapping([path]))
 
+    def _busy_counters(self, present: EntityContent, entity: Entity) -> set[str]:
+        """Their past value proves nothing: a later add may have made up for a bad one."""
+        counters = (path for path, kind in present.kinds.items() if kind == "counter")
+        return {path for path in counters if self._is_busy(entity, path)}
+
     def _is_marked(self, entity: Entity, path: str) -> bool:
         marks = entity.fields.get((path, Excluded.name))
         return marks is not None and marks.version.stamp == self._mark_stamp
+
+
+def _replaced(present: EntityContent | None) -> UndoStep:
+    """Leave what was put or deleted after the plan. A put keeps typed fields, bad ones too."""
+    return UndoStep(UndoAction.LEAVE, _LATER, is_harmless=not (present and present.typed))
 
 
 def _is_among(field: TypedField, others: Sequence[TypedField]) -> bool:
@@ -238,9 +249,8 @@ def _resets(past: EntityContent, entity: Entity, paths: Sequence[str]) -> Iterat
     """Yield what turns typed fields into their past values, so that readers see no other."""
     fields = entity.fields
     for path in paths:
-        yield from clearing(
-            entity, [key for key in fields.at([path]) if not isinstance(fields[key], Register)]
-        )
+        keys = fields.within(path)  # it may hide concurrent ones below it, which would show then
+        yield from clearing(entity, [key for key in keys if not isinstance(fields[key], Register)])
         value = value_at(past.document, path)
         if isinstance(value, Missing) or past.is_encrypted:
             yield step("remove", path)

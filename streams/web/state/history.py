@@ -91,6 +91,7 @@ class HistoryRoutes:
         if call.is_forwarded:
             plan = _plan_at(asked, past_time_ms("planned", asked.planned or "", 0))
             return await _send(call, self._undo_in_region(call, plan))
+        self._undoer.check_prefix(asked.prefix)
         spans = await self._spans()
         plan, is_resumed = await self._plan(asked, spans)
         check_reach(spans, "to", asked.to, plan.to_ms)

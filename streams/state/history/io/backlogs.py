@@ -10,6 +10,7 @@ from typing import Final
 
 from connectors.timing import now_s
 from schemas.errors import DwcpError, NotYetError
+from schemas.partitioning import reaches_into
 from streams.links.io.queries import Json, Queries
 from streams.links.query_kind import QueryKind, Reveals
 from streams.state.tables.io.tables import Tables
@@ -85,7 +86,7 @@ class TableBacklogs:
                 reply = await self._queries.ask(region, QUERY, {}, REPLY_S)
         except DwcpError as error:
             # A region of 0.8.0 cannot tell, which must not stop an undo of other entities.
-            if not any(_overlaps(topic, prefix) for topic in self._tables.declared()):
+            if not any(reaches_into(prefix, topic) for topic in self._tables.declared()):
                 return {}
             raise NotYetError(
                 f"{region} does not tell whether it has loaded its tables ({error}). Nothing was "
@@ -93,7 +94,7 @@ class TableBacklogs:
             ) from error
         ages_s: dict[str, float] = {}
         for topic, age_s in reply["loaded_ages_s"]:
-            if _overlaps(topic, prefix):
+            if reaches_into(prefix, topic):
                 known_s = math.inf if age_s is None else age_s + now_s() - asked_s
                 ages_s[topic] = max(known_s, ages_s.get(topic, 0.0))
         return ages_s
@@ -101,7 +102,3 @@ class TableBacklogs:
     async def _answer(self, _peer: str, _query: Json) -> Json:
         by_node = (self.own_ages(), *await self._ask_siblings())
         return {"loaded_ages_s": [[*pair] for ages_s in by_node for pair in ages_s.items()]}
-
-
-def _overlaps(topic: str, prefix: str) -> bool:
-    return prefix.startswith(f"{topic}/") or topic.startswith(prefix)

@@ -12,12 +12,14 @@ from connectors.producer import StateProducer
 from schemas.changes import StateChange
 from schemas.errors import DwcpError
 from schemas.event_times import TIMED
+from streams.federation.io.membership import Membership
 from streams.state.admin.dump_matching import has_ciphertext
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.reading_cost import cost_bytes
 from streams.state.history.io.history import StateHistory
 from streams.state.history.replay import Past
 from streams.state.history.undoing import DIFFERS, EntityContent, UndoAction, Undoing, UndoStep
+from streams.state.history.withheld import check_past_is_known
 from streams.state.partitions.owning.manager import PartitionManager
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.repair.private import writers
@@ -56,15 +58,22 @@ class Undoer:
         manager: PartitionManager,
         history: StateHistory,
         producer: Callable[[], StateProducer],
+        membership: Membership,
         would_spread: WouldSpread,
     ) -> None:
         self._manager = manager
         self._history = history
         self._producer = producer
+        self._membership = membership
         self._would_spread = would_spread
         self._opened = manager.view.opened
         self._encryption = manager.context.encryption
         self._appending: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
+
+    def check_prefix(self, prefix: str) -> None:
+        """Refuse a prefix whose past this region cannot know."""
+        regions = self._membership
+        check_past_is_known(regions.directory, regions.region, regions.others(), prefix)
 
     async def settle(self, number: int) -> None:
         """Return when all that was decided for a partition so far is in its log, or never will."""
@@ -156,6 +165,13 @@ class Undoer:
         for origin in sorted({*writers(entity), *(writers(earlier) if earlier else ())}):
             if self._would_spread(origin, entity_id):
                 return f"residency in {origin} keeps it from some region: run the undo in {origin}"
+        newest, regions = entity.newest, self._membership
+        if (
+            newest
+            and newest.region != regions.region
+            and regions.residency.log_refusal(newest.region)
+        ):
+            return f"state.replicated is off in this region: run the undo in {newest.region}"
         if content is None:
             return ""
         is_covered = self._encryption is not None and self._encryption.covers(entity_id)
