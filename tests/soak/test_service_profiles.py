@@ -1,7 +1,6 @@
 """The cases that `tests/system/mirror/test_other_kafkas.py` has no time for."""
 
 import os
-import time
 
 import pytest
 
@@ -10,6 +9,7 @@ from tests.harness.faults.api_versions import Api
 from tests.harness.faults.kafka_proxy import Action
 from tests.harness.other_kafkas import WITHOUT_TRANSACTIONS, migrate, numbered, site, status_of
 from tests.harness.servers import call
+from tests.harness.waiting import pause_s
 
 __all__ = ["site"]
 
@@ -47,7 +47,7 @@ def test_a_mirror_does_not_alter_the_times_that_redpanda_has_shortened(site):
         site.mirror_run(site.flow("A", "B", "endless")) as run,
     ):
         run.until(lambda: site.b.values("A.endless") == [b"a"], "the copy")
-        time.sleep(2 * RETRY_SETTINGS_S)
+        call(pause_s(2 * RETRY_SETTINGS_S))
         status = status_of(run, "endless")
     assert site.b.settings("A.endless")["retention.ms"] == "9223372036854"
     assert (status["state"], status["warnings"], altered.hits) == ("up", [], 0)

@@ -15,7 +15,7 @@ from tests.harness.kafka import unique_topic
 from tests.harness.regions import running
 from tests.harness.servers import on_server_loop
 from tests.harness.stock import StockKafka
-from tests.harness.waiting import until
+from tests.harness.waiting import pause_s, until
 
 SMALL = {"max.message.bytes": "2000"}
 
@@ -165,7 +165,7 @@ async def test_an_app_with_a_table_outlasts_an_outage_during_its_recovery(site, 
     with site.proxy.fault(*outage, times=math.inf) as silence:
         starting = asyncio.ensure_future(app.start())
         await until(lambda: silence.hits, 60, "the recovery")
-        await asyncio.sleep(3 * timeouts["broker_request_timeout"])
+        await pause_s(3 * timeouts["broker_request_timeout"])
     try:
         await until(lambda: counted or app.crashed, 60, "the record")
         assert counted == [b"1"]
