@@ -224,6 +224,8 @@ async def test_a_repeat_after_an_interruption_uses_the_same_times(monkeypatch):
         await east.start()
         await write(east, put(unfinished[0], {"v": "later"}))
         await asyncio.sleep(5)
+        with patch("streams.web.state.history.SAME_AGE_MS", 4_000):
+            assert "was interrupted" in await refusal(east, "undo --prefix s/ --to '3s ago' --yes")
 
         done = await undo(east, "--prefix s/ --to '3s ago' --yes")
         assert (done["is_resumed"], counts(done)) == (True, (3, 0, 0))

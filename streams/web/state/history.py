@@ -34,6 +34,7 @@ from streams.web.server.forwarding import Forwarder
 from streams.web.server.lines import begin_lines, end_marker, error_line, keep_alive
 
 LOOK_S: Final = 0.25  # between looks whether the regions' next time marks have come
+SAME_AGE_MS: Final = 600_000  # so long after a plan, the same age still means that plan's time
 
 _Lines = AsyncGenerator[bytes, None]
 _UndoCall = Call[api.SharesQuery, api.UndoRequest]
@@ -118,6 +119,7 @@ class HistoryRoutes:
             plan = _plan_at(asked, stored["planned_ms"])
             is_in_reach = all((span["earliest_ms"] or 0) <= plan.to_ms for span in spans)
             if plan.to_ms == stored["to_ms"] and is_in_reach:
+                _check_same_incident(asked, plan, now_ms)
                 return plan, True
         return _plan_at(asked, now_ms), False
 
@@ -225,6 +227,18 @@ async def _send(call: Call[Any, Any], lines: _Lines) -> web.StreamResponse:
         signs_of_life.cancel()
     await response.write_eof(bytes(chunk))
     return response
+
+
+def _check_same_incident(asked: api.UndoRequest, interrupted: UndoPlan, now_ms: int) -> None:
+    """Refuse an age that may as well be meant from now."""
+    from_now_ms = past_time_ms("to", asked.to, now_ms)
+    if from_now_ms - interrupted.to_ms > SAME_AGE_MS:
+        remedy = (
+            f"an undo with this age was interrupted at {time_text(interrupted.planned_ms)}. To "
+            f"finish it, give {time_text(interrupted.to_ms)}. To begin another, give "
+            f"{time_text(from_now_ms)}"
+        )
+        raise InvalidChangeError("to", asked.to, remedy)
 
 
 def _plan_at(asked: api.UndoRequest, planned_ms: int) -> UndoPlan:
