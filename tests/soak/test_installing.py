@@ -40,8 +40,9 @@ USE = """
 dwcp quota set --region eu-west --produce-mib 100 --consume-mib 100
 dwcp state put vm-17 '{"power": "on"}' --region eu-west
 dwcp kv put jobs/next 7 --region eu-west
+dwcp kv put jobs/next 8 --region us-east
 dwcp table add prices --region eu-west
-dwcp mirror add visits --from us-east --to eu-west
+dwcp mirror add visits --same-name --from us-east --to eu-west
 dwcp mirror add orders --same-name --from eu-west --to us-east
 """
 CUT_OVER = "dwcp mirror cutover orders --from eu-west --to us-east --producers-stopped"
@@ -109,13 +110,14 @@ def test_a_removal_leaves_only_what_is_the_users(tmp_path):
         peer.write("visits", [b"ann"])
         types("kafka-acls.sh $KAFKA --add --allow-principal User:shop --producer --topic orders")
         users = inventory(here.broker.bootstrap)
-        users["topics"] = {"orders", "prices", "us-east.visits", *LOOKALIKES}
+        users["topics"] = {"orders", "prices", "visits", *LOOKALIKES}
         users["groups"] = {"dwcp-eu-western"}
 
         rights = [*retention_access(), *node_access("eu-west")]
         call(SecuredKafka(here.broker, 0, Path()).add(rights, "dwcp-eu-west"))
         types(USE)
-        peer.until_same("visits", kafka, "us-east.visits")
+        peer.until_same("visits", kafka, "visits")
+        eventually(lambda: "us-east.dwcp.log" in kafka.topics(), "the copy of the peer's keys")
         eventually(lambda: "orders" in peer.topics() and peer.values("orders"), "the copy")
         types(CUT_OVER)
         eventually(lambda: "CreateTime" in kafka.settings("orders").values(), "the new setting")
@@ -130,11 +132,10 @@ def test_a_removal_leaves_only_what_is_the_users(tmp_path):
         types(lift_quota)
         call(here.stop_node())
         types(list_topics)
-        assert "us-east.dwcp.log\n" in (tmp_path / "topics.txt").read_text()
         assert "dwcp-eu-west" in inventory(here.broker.bootstrap)["groups"]
         for block in (*delete, LIFT_FENCE):
             types(block)
 
         assert inventory(here.broker.bootstrap) == users
-        assert kafka.values("us-east.visits") == [b"ann"]
+        assert kafka.values("visits") == [b"ann"]
         assert not types("kafka-configs.sh $KAFKA --describe --entity-type clients").strip()
