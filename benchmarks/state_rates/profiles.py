@@ -60,7 +60,7 @@ def _show(path: Path) -> None:
     by_kind: Counter[str] = Counter()
     for function, own_count in samples.items():
         by_kind[next(kind for kind in KINDS if re.search(KINDS[kind], function))] += own_count
-    for kind, count in by_kind.most_common():
-        print(f"{count / samples.total():7.1%} all of {kind}", file=sys.stderr)
+    for kind, kind_count in by_kind.most_common():
+        print(f"{kind_count / samples.total():7.1%} all of {kind}", file=sys.stderr)
     for function, own_count in samples.most_common(FUNCTIONS_SHOWN):
         print(f"{own_count / samples.total():7.1%} {function}", file=sys.stderr)
