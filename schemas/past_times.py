@@ -10,7 +10,7 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
 _LAST_MS: Final = 253_402_300_799_999  # of the year 9999, after which no time can be shown
 _UNITS_MS: Final = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
-_AMOUNT: Final = r"(\d{1,6}) ?(s(?:ec(?:ond)?s?)?|m(?:in(?:ute)?s?)?|h(?:ours?)?|d(?:ays?)?) ?"
+_AMOUNT: Final = r"(\d{1,6}) ?(s|secs?|seconds?|m|mins?|minutes?|h(?:ours?)?|d(?:ays?)?) ?"
 _AGO: Final = re.compile(rf"(?:{_AMOUNT}){{1,4}}ago", re.ASCII)
 _DATED: Final = re.compile(
     r"(?P<local>\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d([.,]\d+)?)?)"
