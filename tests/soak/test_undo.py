@@ -240,10 +240,12 @@ async def test_the_history_costs_little_after_a_day_of_writes(tmp_path):
         await write_a_day(sites)
         await asyncio.gather(*(site.first.stop() for site in sites))
         history_mib, rest_mib = kept.disk_mib(HISTORY), plain.disk_mib("dwcp.*")
+        print(f"\n{kept.checkpoint_count()} checkpoints: {history_mib:.1f} MiB", flush=True)
         assert kept.checkpoint_count() >= 2 * PARTITION_COUNT
         for repeat in range(REPEATS):
             for site in sites[:: -1 if repeat % 2 else 1]:
                 await site.measure()
+                print(site.config["state"], site.seconds, flush=True)
 
         # A node without checkpoints writes one of each partition, which is one snapshot.
         await plain.first.start(plain.config | {"state": {}})
