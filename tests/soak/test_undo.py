@@ -35,7 +35,7 @@ ENTITY_COUNT = 100_000
 PARTITION_COUNT = 4
 HOUR_S = 2.5
 HOURLY_WRITES = int(os.environ.get("HOURLY_WRITES", "5000"))
-REPEATS = 3
+REPEATS = int(os.environ.get("REPEATS", "3"))
 SHORT_HOURS = f"""
 from streams.state.history import checkpoints
 from streams.state.history.io import keeper
