@@ -26,7 +26,7 @@ def documented_steps(restored, peer):
     text = text.replace("kafka.eu:9092", peer.broker.bootstrap)
     text = text.replace("us-east", restored.name).replace("--region eu-west", f"--url {peer.url}")
     blocks = re.split(r"\n(?=\s*dwcp )", "\n".join(fenced(text, "sh")))
-    return [shlex.split(block)[1:] for block in blocks]
+    return [shlex.split(block)[1:] for block in blocks if block.strip()]
 
 
 def test_it_is_stopped_and_both_histories_are_saved(tmp_path):

@@ -236,3 +236,11 @@ def test_a_dump_may_come_through_another_terminal(encoding):
 def test_a_wrong_line_is_named(line, remedy):
     with pytest.raises(TextError, match=f"line 2: .*{remedy}"):
         read_dump(io.BytesIO((dump_of({"a/b": 1}) + line).encode()))
+
+
+async def test_a_deleted_key_is_absent_and_may_be_deleted_again():
+    async with one_node(consensus=ON) as node:
+        await kv(node, "put", "jobs/next", "7")
+        for _ in range(2):
+            assert (await kv(node, "delete", "jobs/next"))[0] == 0
+            assert await kv(node, "get", "jobs/next") == (0, "null\nversion 0\n")
