@@ -24,7 +24,6 @@ from tests.harness.upgrade.load import TopicLoad
 Row = dict[str, Any]
 
 _CALM_S: Final = 3.0  # of load before each fault, and after its recovery
-_WARM_UP_S: Final = 30.0  # three new JVMs would otherwise take the CPU
 _HEALTHY_S: Final = 90.0
 
 
@@ -43,7 +42,7 @@ async def run_faults(network: EdgeNetwork, progress: Callable[[str], None]) -> R
         site = await stack.enter_async_context(site_of(regions))
         users = await _connect_users(site, stack)
         faults: dict[str, Callable[[], Awaitable[None]]] = {
-            "warming up": partial(asyncio.sleep, _WARM_UP_S),
+            "warming up": partial(asyncio.sleep, 0),
             "none": partial(asyncio.sleep, 0),
             "the NAT's table is flushed": partial(asyncio.to_thread, network.flush_nat),
             "the edge's address changes": partial(asyncio.to_thread, network.change_address),
