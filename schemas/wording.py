@@ -7,8 +7,10 @@ _TENTHS_BELOW_S: Final = 10
 
 
 def plural(count: int, noun: str) -> str:
-    """Return a regular noun in the form for this count."""
-    return noun if count == 1 else f"{noun}s"
+    """Return a regular noun, or one such as `entity`, in the form for this count."""
+    if count == 1:
+        return noun
+    return f"{noun[:-1]}ies" if noun.endswith("ty") else f"{noun}s"
 
 
 def counted(count: int, noun: str) -> str:

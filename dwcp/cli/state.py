@@ -33,6 +33,7 @@ from schemas.errors import ConfigError, InvalidChangeError
 from schemas.past_times import past_time_ms
 from schemas.text.arguments import json_or_text
 from schemas.tokens import read_token
+from schemas.wording import counted
 
 _COLOURED_MAX: Final = 20_000  # characters; colouring takes over a second for a megabyte
 
@@ -199,7 +200,7 @@ def dump(
         from dwcp.client.dumps import complete_dump  # noqa: PLC0415 - `dwcp --help` stays fast
 
         lines = complete_dump(url, access)
-    progress_console.print(f"{asyncio.run(_print_dump(lines, dump_line_text)):,} entities")
+    progress_console.print(counted(asyncio.run(_print_dump(lines, dump_line_text)), "entity"))
 
 
 def _looks_like_token(text: str) -> bool:

@@ -5,14 +5,17 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 import click
+from click.core import ParameterSource
 from rich.progress import Progress
 
 from dwcp.cli import terminal
 from dwcp.cli.client import access_options, region_options
 from dwcp.cli.literal import shell_command, visible
 from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
-from dwcp.client.http import NodeAccess
+from dwcp.client.http import NodeAccess, connected
+from dwcp.client.shared import Request
 from dwcp.client.undo import UndoSummary, ask_undo
+from schemas.errors import InvalidChangeError
 from schemas.past_times import past_time_ms, time_text
 from schemas.wording import counted
 
@@ -57,8 +60,13 @@ def undo(  # noqa: PLR0913 - its options
     If it is interrupted, run the same command again: it continues with the same times.
     """
     past_time_ms("--to", to, 0)
+    if yes and not prefix:  # as from a script's unset variable
+        raise click.UsageError("An empty --prefix undoes all entities: confirm that at a terminal.")
     request = {"prefix": prefix, "to": to}
     summary = _ask(url, request, access, is_dry_run=True)
+    is_empty = not (summary.counts or summary.times["is_resumed"])
+    if is_empty and not asyncio.run(_exist(url, prefix, access)):
+        raise InvalidChangeError("--prefix", prefix, "no entity's id begins with it")
     if not (dry_run and as_json):
         _show(summary, prefix, is_on_stderr=as_json)
     if not dry_run and (summary.write_count or summary.times["is_resumed"]):
@@ -85,6 +93,13 @@ def _ask(url: str, request: dict[str, Any], access: NodeAccess, *, is_dry_run: b
             bar.update(task, completed=done, total=total)
 
         return asyncio.run(ask_undo(url, request, access, show_progress, is_dry_run=is_dry_run))
+
+
+async def _exist(url: str, prefix: str, access: NodeAccess) -> bool:
+    """Tell whether any entity has a prefix."""
+    request = Request("/state", params={"prefix": prefix, "limit": 1})
+    async with connected(url, request.path, access) as node:
+        return bool(await node.page(request))
 
 
 def _confirm(plan: UndoSummary) -> None:
@@ -118,8 +133,17 @@ def _plan_lines(plan: UndoSummary, prefix: str) -> list[str]:
 def _result_lines(done: UndoSummary, prefix: str) -> list[str]:
     counts = ", ".join(f"{done.counts[action]:,} {verb}" for action, (_, verb) in _VERBS.items())
     before = time_text(past_time_ms("planned", done.times["planned"], 0) - 1)
-    back = shell_command("dwcp", "state", "undo", "--prefix", prefix, "--to", before)
+    back = shell_command("dwcp", "state", "undo", "--prefix", prefix, "--to", before, *_place())
     return [f"undone: {counts}", *_left(done), f"to take this back: {back}"]
+
+
+def _place() -> list[str]:
+    """Return the option by which this command has named its region, if any."""
+    context = click.get_current_context()
+    for name, option in (("node_region", "--region"), ("url", "--url")):
+        if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
+            return [option, context.params[name]]
+    return []
 
 
 def _left(summary: UndoSummary) -> list[str]:

@@ -145,7 +145,7 @@ async def test_dumps_of_past_times_equal_the_model(seed, monkeypatch):
 
         time_ms, region = dice.choice(times_ms), dice.choice(each).region
         earlier = await dump(region, f"--prefix a/ --at {time_text(time_ms)}")
-        await undo(region, f"--prefix '' --to {time_text(time_ms)} --yes")
+        await undo(region, f"--prefix '' --to {time_text(time_ms)}")
         wanted = model.at(time_ms)
         for site in each:
             assert await dump(site.region, "--prefix a/") == earlier

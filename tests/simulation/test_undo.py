@@ -234,6 +234,17 @@ async def test_a_repeat_after_an_interruption_uses_the_same_times(monkeypatch):
         assert not (await undo(east, "--prefix s/ --to '3s ago' --dry-run"))["is_resumed"]
 
 
+async def test_a_prefix_that_is_mistyped_or_empty_is_refused():
+    async with started("east") as (east,):
+        await write(east, put("stock/1", {"v": 1}))
+        await asyncio.sleep(5)
+
+        assert "no entity's id" in await refusal(east, "undo --prefix stok/ --to '2s ago' --yes")
+        assert counts(await undo(east, "--prefix stock/ --to '2s ago' --yes")) == (0, 0, 0)
+        empty = await typed("state undo --prefix '' --to '2s ago' --yes", east.node)
+        assert (empty.exit_code, "all entities" in empty.output) == (2, True)
+
+
 async def test_times_that_cannot_be_served_are_refused():
     async with started("east", "west") as world:
         east, west = world
@@ -331,7 +342,7 @@ async def test_erased_subjects_stay_away_and_encrypted_ones_encrypted(tmp_path):
         later = await moment()
 
         assert await documents(east, f"--at {before}") == good
-        assert counts(await undo(west, f"--prefix '' --to {before} --yes")) == (2, 0, 0)
+        assert counts(await undo(west, f"--prefix '' --to {before}")) == (2, 0, 0)
         for region in world:
             assert await documents(region) == good | {"s/2": {"anew": 1}}
             for topic in (STATE, REPLICA, HISTORY):
@@ -401,10 +412,10 @@ async def test_a_region_that_lacks_a_key_spaces_past_does_not_undo_it():
         before = await moment()
         await write(west, put("s/1", {"bad": 1}), put("own/1", {"bad": 1}))
         for prefix in ("s/1", "s/", "''"):
-            text = await refusal(west, f"undo --prefix {prefix} --to {before} --yes")
+            text = await refusal(west, f"undo --prefix {prefix} --to {before} --dry-run")
             assert "run the undo in east" in text
-        assert counts(await undo(west, f"--prefix own/ --to {before} --yes")) == (0, 0, 1)
-        assert counts(await undo(east, f"--prefix '' --to {before} --yes")) == (1, 0, 0)
+        assert counts(await undo(west, f"--prefix own/ --to {before} --dry-run")) == (0, 0, 1)
+        assert counts(await undo(east, f"--prefix '' --to {before}")) == (1, 0, 0)
         assert await documents(east) == {"s/1": {"good": 1}, "own/1": {"good": 1}}
 
 
@@ -469,7 +480,7 @@ async def test_rows_keep_their_bytes_and_those_of_a_dropped_table_stay_away():
 
         await site.remove()
         assert (await typed("table drop orders --yes", east.node)).exit_code == 0
-        assert counts(await undo(east, f"--prefix orders/ --to {before} --yes")) == (0, 0, 0)
+        assert "no entity" in await refusal(east, f"undo --prefix orders/ --to {before} --yes")
         assert await documents(east, f"--prefix orders/ --at {before}") == {}
 
 

@@ -57,7 +57,7 @@ class MirrorRegion:
     def require_own(self, target: object) -> None:
         """Raise InvalidChangeError if a request is meant for another region."""
         if target != self.name:
-            remedy = f"this node is in {self.name}: ask one of that region (--url)"
+            remedy = f"this node is in {self.name}: run the command in that region, or give --url"
             raise InvalidChangeError("to", target, remedy)
 
     def require_source(self, source: str, *, may_be_unlinked: bool = False) -> None:

@@ -2,8 +2,10 @@
 
 import asyncio
 import json
+from unittest.mock import patch
 
 from connectors.timing import wall_ms
+from dwcp.cli import terminal
 from schemas.past_times import time_text
 from tests.harness.cli import typed
 
@@ -40,7 +42,9 @@ async def documents(region, options=""):
 
 
 async def undo(region, options, exit_code=0):
-    done = await typed(f"state undo {options} --json", region.node)
+    """Undo. Without `--yes`, the plan is confirmed at a terminal."""
+    with patch.object(terminal, "is_at_terminal", return_value=True):
+        done = await typed(f"state undo {options} --json", region.node, reply="y\n")
     assert done.exit_code == exit_code, done.output
     await asyncio.sleep(1)  # for the other regions
     return json.loads(done.stdout.splitlines()[-1])
