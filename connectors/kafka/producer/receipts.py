@@ -16,7 +16,13 @@ from typing import Final, NamedTuple
 
 from aiokafka import errors
 
-from connectors.batches.record_batch import BatchHeader, read_header, read_records, scan_fetch
+from connectors.batches.record_batch import (
+    BatchHeader,
+    expanded,
+    read_header,
+    read_records,
+    scan_fetch,
+)
 from connectors.errors import (
     LogDivergedError,
     OpenTransactionError,
@@ -31,6 +37,7 @@ from connectors.kafka.protocol.error_codes import broker_error, raise_for
 from connectors.kafka.protocol.fetch import Fetch, PartitionData, PartitionFetch
 from connectors.kafka.protocol.requests import READ_COMMITTED, READ_UNCOMMITTED
 from connectors.kernel.layout import TRANSACTIONAL
+from connectors.kernel.selection import kernel
 from connectors.log import EpochOffset, LogRecord, TopicPartition
 from schemas.errors import LogError, LogUnavailableError, OffsetOutOfRangeError
 
@@ -250,7 +257,7 @@ async def stray_keys(
             may_be_ours = fields.attributes & TRANSACTIONAL and fields.base_offset in committed_at
             if may_be_ours and fields.producer_id in trusted_ids:
                 continue
-            records = read_records(batch)
+            records = kernel.unpack(expanded(batch), LogRecord) or read_records(batch)
             if may_be_ours and all(header in dict(record.headers) for record in records):
                 trusted_ids.update([fields.producer_id] if records else [])
             else:
