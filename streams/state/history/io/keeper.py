@@ -22,7 +22,6 @@ from schemas.errors import (
 )
 from schemas.levels import STATE_HISTORY
 from streams.state.crdt.entity_records import Steps
-from streams.state.crdt.partition import BUCKET_COUNT
 from streams.state.history.checkpoints import ID_HEADER, NOTE, Checkpoints, KeptCheckpoint, Schedule
 from streams.state.partitions.owning.manager import PartitionManager
 from streams.state.partitions.owning.partition import OwnedPartition
@@ -140,7 +139,7 @@ class Keeper:
     ) -> AsyncIterator[list[NewRecord]]:
         """Yield a checkpoint's records, with small ones together."""
         records: list[NewRecord] = []
-        for bucket in range(BUCKET_COUNT):
+        for bucket in range(len(owned.state.buckets)):
             for number, value in enumerate(await self._encode(owned, bucket)):
                 records.append(NewRecord(bucket_key(bucket, number), value))
                 if sum(record.size_bytes for record in records) >= CHUNK_BYTES:
