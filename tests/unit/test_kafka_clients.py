@@ -62,7 +62,7 @@ async def test_a_client_opens_connections_of_its_kind(kind, opens, monkeypatch):
 
 async def test_a_producer_retries_or_names_error_codes_that_aiokafka_lacks():
     producer = Producer(enable_idempotence=True, retry_backoff_ms=0)
-    moved, invalid = Mock(), Mock()
+    moved, invalid = (Mock(**{"_builder.size.return_value": 100}) for _ in range(2))
     batches = {TopicPartition("orders", 0): moved, TopicPartition("orders", 1): invalid}
     rows = [(0, FENCED_LEADER_EPOCH, -1), (1, INVALID_RECORD, -1)]
     response = SimpleNamespace(API_VERSION=1, topics=[("orders", rows)])

@@ -7,7 +7,7 @@ from schemas.registry import Record
 from transport.frame import Frame, FrameType
 from transport.messages import LONG_SCHEMAS, message_frame, positions, read_message, read_positions
 
-NOT_AVRO = FrameType.UNIT, *LONG_SCHEMAS
+NOT_AVRO = FrameType.UNIT, FrameType.CALL, *LONG_SCHEMAS
 MESSAGES = [kind for kind in FrameType if kind not in NOT_AVRO]
 RECORDS: dict[FrameType, Record] = {
     FrameType.HELLO: {
