@@ -44,7 +44,7 @@ COMMANDS = [
     ("state get vm", 0, "owner"),
     ("state dump", 0, "vm"),
     ("state dump --at '0s ago'", 0, "vm"),
-    ("state undo --prefix none/ --to '1s ago' --yes", 0, "undo"),
+    ("state undo --prefix none/ --to '1s ago' --yes", 3, "no entity"),
     ("state dump --complete", 0, "vm"),
     ("state restore north.jsonl --config {config} --url {east}", 3, ""),
     ("federation sync vm", 0, "west"),
@@ -197,7 +197,7 @@ CALLS = {
         "refresh_baseline": lambda client, _: client.refresh_baseline(),
         "propagate_baseline": lambda client, _: client.propagate_baseline("vms", b"power on"),
         "append_log": lambda client, _: client.append_log(
-            "raft", [(1, 1, b"")], regions=[], failover=True
+            "raft", [(1, 1, b"")], regions=["west"], failover=True
         ),
         "read_log": lambda client, _: first(client.read_log("raft")),
         "follow_log": lambda client, _: first(client.follow_log("raft")),
