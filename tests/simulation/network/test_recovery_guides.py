@@ -9,7 +9,7 @@ from tests.harness.simulated.nodes.world import LEAN, Timers, World
 from tests.harness.simulated.region_loss import killed_after, protected_regions
 from tests.harness.waiting import pause_s
 
-PAGE = (ROOT / "docs/recovery/mirror.md").read_text()
+PAGE = (ROOT / "docs/recovery/failback.md").read_text()
 
 
 @pytest.fixture(autouse=True)

@@ -10,7 +10,9 @@ from schemas.changes import FieldDelta, StateChange
 from schemas.errors import LogUnavailableError
 from schemas.field_writes import add_to_field, insert_member, write_concurrent
 from schemas.tokens import read_token
+from streams import topics
 from tests.harness.events import patch
+from tests.harness.waiting import pause_s
 from tests.harness.web_node import WebNode, hear, put, silent_peers
 
 
@@ -75,7 +77,8 @@ async def test_a_read_waits_for_what_another_region_wrote(node: WebNode) -> None
     status, body = await waiting
 
     assert (status, body["document"]) == (200, {"n": 2})
-    assert read_token(body["token"]) == {partition: {"eu-west": 1, "us-east": 6}}
+    _, own_end = node.region.cluster.offsets(topics.STATE)[partition]
+    assert read_token(body["token"]) == {partition: {"eu-west": own_end, "us-east": 6}}
 
 
 async def test_who_does_not_want_to_wait_is_told_or_served(node: WebNode) -> None:
@@ -125,6 +128,7 @@ async def test_silent_partitions_are_marked_together_also_after_a_failure(node, 
         attempts.append(partition)
         raise LogUnavailableError("no broker")
 
+    await pause_s(2)
     monkeypatch.setattr(node.log, "append", refuse)
     for _ in range(2):
         attempts.clear()

@@ -351,6 +351,8 @@ def calls_of_services(silent_address):
         (200, "/state?deleted=true"),
         (200, "/state?merged=true"),
         (400, "/state?where=host"),
+        (200, "/past?prefix=api/&at=0s%20ago"),
+        (200, "/undo?dry_run=true", {"prefix": "api/none", "to": "1s ago"}),
         (200, "/watch?from=start"),
         (200, "/entities?limit=1"),
         (200, "/placements?dry_run=true", graph),
