@@ -14,10 +14,12 @@ from streams.state.tables.io.key_spaces import KeySpaceListeners
 from streams.state.tables.io.partition import TablePartition
 from streams.state.tables.io.stamper import AppendOrder, InputRow
 from streams.state.tables.looks import Looks, Merged
+from transport.aio.pace import Pace
 
 log = structlog.get_logger(__name__)
 
 PAUSE_S: Final = 0.1  # after a look, so that a busy table costs few requests
+PROMPT_LOOKS: Final = 4  # need no pause after a quiet time: rows of one moment arrive in parts
 COPIED_S: Final = 10.0  # for learning what the mirror has written; then timestamps decide
 
 
@@ -54,7 +56,7 @@ class Lookout:
 
     async def run(self, numbers: Collection[int]) -> NoReturn:
         """Look at the input's partitions whenever other regions' rows arrive, until cancelled."""
-        changed = asyncio.Event()
+        changed, pace = asyncio.Event(), Pace(credit_s=PROMPT_LOOKS * PAUSE_S)
         with contextlib.ExitStack() as stack:
             for state in self._states.values():
                 stack.callback(
@@ -64,7 +66,8 @@ class Lookout:
                 if self._has_heard_more():
                     with contextlib.suppress(LogError):  # the input's own looks report it
                         await self.look(self._topic_id, numbers)
-                    await asyncio.sleep(PAUSE_S)
+                    pace.add_pause(PAUSE_S)
+                    await pace.wait()
                 await changed.wait()
                 changed.clear()
 
