@@ -47,7 +47,13 @@ from streams.state.merged.records import RESERVED_VERSIONS, home_of
 from streams.state.merged.repairs import Repairs
 from streams.state.merged.rounds import Rounds
 from streams.state.merged.takeover import POLL_S, WAIT_S, catch_up, check_not_foreign, foreign_error
-from streams.state.merged.watches import Bounds, KeyedWatch, OwnPartitionWatch, PublisherWatch
+from streams.state.merged.watches import (
+    Bounds,
+    KeyedWatch,
+    OwnPartitionWatch,
+    PublisherWatch,
+    WatchedTopic,
+)
 from streams.state.partitions.lifecycle import Phase
 from streams.state.partitions.owning.partition import OwnedPartition
 from streams.state.snapshots.format import MergedNote
@@ -196,8 +202,8 @@ class MergedPublisher:
     def _new_watch(self) -> PublisherWatch:
         shared = self._shared
         kind = KeyedWatch if self.layout.key_partitions else OwnPartitionWatch
-        place = (self.layout, self._partition)
-        return kind(self._log, shared.rounds, shared.id_prefix, *place, shared.transactions)
+        topic = WatchedTopic(self._log, shared.rounds, shared.id_prefix, shared.transactions)
+        return kind(topic, self.layout, self._partition)
 
     @property
     def _note(self) -> MergedNote:

@@ -3,7 +3,7 @@
 import abc
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import structlog
 
@@ -31,6 +31,15 @@ OTHERS_S: Final = 3.0  # for the transactions that other publishers have open at
 Bounds = Mapping[int, PartitionOffsets]
 
 
+class WatchedTopic(NamedTuple):
+    """What the watches of one topic share; see `Publishing`."""
+
+    log: Log
+    rounds: Rounds
+    id_prefix: str
+    transactions: SharedTransactions
+
+
 class PublisherWatch(abc.ABC):
     """The watch over a topic during one attempt of one publisher.
 
@@ -41,25 +50,14 @@ class PublisherWatch(abc.ABC):
         damage: What the last check has found, unless it may be our own aborted transaction.
     """
 
-    def __init__(
-        self,
-        log_: Log,
-        rounds: Rounds,
-        id_prefix: str,
-        layout: TopicLayout,
-        own: int,
-        transactions: SharedTransactions,
-    ) -> None:
+    def __init__(self, topic: WatchedTopic, layout: TopicLayout, own: int) -> None:
         self.misplaced: int | None = None
         self.damage = ""
-        self._log = log_
-        self._rounds = rounds
-        self._topic = rounds.topic
-        self._id_prefix = id_prefix
+        self._log, self._rounds, self._id_prefix, self._transactions = topic
+        self._topic = topic.rounds.topic
         self._layout = layout
         self._own = own
-        self._transactions = transactions
-        self._abort_count = transactions.abort_count  # when records were last superseded
+        self._abort_count = topic.transactions.abort_count  # when records were last superseded
         self._partitions = layout.partitions_for(own)
         self._offsets: dict[int, range] = {}  # that each partition had, as far as we know
 
@@ -145,16 +143,8 @@ class OwnPartitionWatch(PublisherWatch):
     check are then read, and a key is doubtful unless its last record is a committed one of ours.
     """
 
-    def __init__(
-        self,
-        log_: Log,
-        rounds: Rounds,
-        id_prefix: str,
-        layout: TopicLayout,
-        own: int,
-        transactions: SharedTransactions,
-    ) -> None:
-        super().__init__(log_, rounds, id_prefix, layout, own, transactions)
+    def __init__(self, topic: WatchedTopic, layout: TopicLayout, own: int) -> None:
+        super().__init__(topic, layout, own)
         self._unchecked = range(0)  # since the last check, if nobody else has written
         self._committed: list[Sequence[int]] = []  # the offsets of our appends in `_unchecked`
         self._uncommitted = range(0)  # at the last check
@@ -210,16 +200,8 @@ class KeyedWatch(PublisherWatch):
     may fill the place of lost records, so after an election our last records are looked up.
     """
 
-    def __init__(
-        self,
-        log_: Log,
-        rounds: Rounds,
-        id_prefix: str,
-        layout: TopicLayout,
-        own: int,
-        transactions: SharedTransactions,
-    ) -> None:
-        super().__init__(log_, rounds, id_prefix, layout, own, transactions)
+    def __init__(self, topic: WatchedTopic, layout: TopicLayout, own: int) -> None:
+        super().__init__(topic, layout, own)
         self._last_bounds: Bounds = {}
         self._searched_to: dict[int, int] = {}
         self._latest: dict[int, tuple[int, NewRecord | LogRecord]] = {}  # ours, with its offset
