@@ -42,6 +42,6 @@ def load_lstm(path: Path, field: str) -> ExpertFactory:
 def missing_extra(extra: str, error: ImportError) -> str:
     """Return the remedy for an optional dependency that cannot be imported."""
     return (
-        f"this needs the extra `{extra}` ({error}); install it with pip install '.[{extra}]' "
-        f"in the source folder, or append [{extra}] to the wheel's file name"
+        f"this needs the extra `{extra}` ({error}): pip install 'dwcp[{extra}] @ git+URL', or "
+        f"pip install '.[{extra}]' in a clone"
     )
