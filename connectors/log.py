@@ -204,6 +204,7 @@ class Append(NamedTuple):
     Attributes:
         topic_id: If given, the append fails rather than write to another topic of this name.
         is_transactional: See `AtomicWriter.append_some`; the other methods do not look at it.
+        expected_end: Likewise, the offset from which the partition should have no record yet.
     """
 
     topic: str
@@ -212,6 +213,7 @@ class Append(NamedTuple):
     batches: Sequence[bytes] = ()
     topic_id: str = ""
     is_transactional: bool = True
+    expected_end: int | None = None
 
 
 class Written(NamedTuple):
@@ -223,6 +225,8 @@ class Written(NamedTuple):
         rest: Those that were not written.
         end: The target's offset after the last record written, if there is one.
         refused: Set if the target refuses the first record of `rest`.
+        is_overtaken: Another record, committed or not, stands between `Append.expected_end` and
+            the last batch. Offsets alone do not tell, because a transaction may take any number.
     """
 
     batches: list[bytes]
@@ -230,6 +234,7 @@ class Written(NamedTuple):
     rest: list[bytes]
     end: EpochOffset | None = None
     refused: RecordRefusedError | None = None
+    is_overtaken: bool = False
 
     @property
     def resume_offset(self) -> int | None:

@@ -617,7 +617,10 @@ class MemoryWriter:
             if not checkpoints:
                 for index, firsts in zip(filled, offsets, strict=True):
                     end = self._ends[self._log_id(appends[index])]
-                    results[index] = results[index]._replace(offsets=firsts, end=end)
+                    is_overtaken = self._has_unexpected(appends[index], firsts[0])
+                    results[index] = results[index]._replace(
+                        offsets=firsts, end=end, is_overtaken=is_overtaken
+                    )
                 checkpoints.extend(checkpoint(results))
             return checkpoints[len(offsets) - len(filled)]
 
@@ -625,6 +628,13 @@ class MemoryWriter:
         deferred = [Append(*tp, _Deferred(next_checkpoint)) for tp in checkpoint_tps]
         await self.append_all([*accepted, *deferred])
         return results
+
+    def _has_unexpected(self, append: Append, first_offset: int) -> bool:
+        if append.expected_end is None:
+            return False
+        offsets = range(append.expected_end, first_offset)
+        records = self._cluster.read_uncommitted(append[:2])
+        return first_offset < offsets.start or any(record.offset in offsets for record in records)
 
     def _begin(self, tp: TopicPartition) -> None:
         if self._has_transactions:

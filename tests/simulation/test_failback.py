@@ -204,6 +204,16 @@ async def test_each_record_is_appended_once_if_no_commit_is_answered(
 
 
 @pytest.mark.long
+async def test_a_replay_does_not_take_a_transaction_s_own_offsets_for_a_write(loss):
+    await loss.begin("x=old", COMPACTED)
+    await loss.lose("x=lost")
+    loss.regions.kafka["west"].opening_offsets = 1
+
+    assert (await loss.come_back(stranded="replay")).ok
+    assert loss.table("east") == loss.table("west") == "x=lost"
+
+
+@pytest.mark.long
 @either_choice
 async def test_a_write_that_passes_the_fence_is_not_overwritten(loss, monkeypatch, choice):
     await loss.begin("x=old", COMPACTED)

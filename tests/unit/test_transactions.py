@@ -311,3 +311,18 @@ async def test_a_refusal_before_an_unanswered_batch_fails_the_transaction(broker
     broker.send, broker.produce_errors = send, ["MESSAGE_TOO_LARGE"]
     with pytest.raises(LogUnavailableError, match="MESSAGE_TOO_LARGE"):
         await writer.append_some([Append("orders", 0, (), [BATCH] * 2)], [], lambda _: [])
+
+
+@pytest.mark.parametrize("opening_offsets", [0, 2])
+@pytest.mark.parametrize("foreign", [[], [None], [b"key"]])
+async def test_only_a_record_overtakes_an_append(broker, writer, opening_offsets, foreign):
+    broker.cluster.opening_offsets = opening_offsets
+    await write(writer)
+    _, end = broker.cluster.offsets("orders")[0]
+    for key in foreign:
+        broker.cluster.append("orders", 0, NewRecord(key, b"theirs"))
+
+    append = Append("orders", 0, batches=[BATCH] * 2, expected_end=end)
+    (written,) = await writer.append_some([append], [], lambda _: [])
+
+    assert written.is_overtaken == bool(foreign)

@@ -38,7 +38,7 @@ from connectors.kafka.protocol.fetch import Fetch, PartitionData, PartitionFetch
 from connectors.kafka.protocol.requests import READ_COMMITTED, READ_UNCOMMITTED
 from connectors.kernel.layout import TRANSACTIONAL
 from connectors.kernel.selection import kernel
-from connectors.log import EpochOffset, LogRecord, TopicPartition
+from connectors.log import Append, EpochOffset, LogRecord, TopicPartition, Written
 from schemas.errors import LogError, LogUnavailableError, OffsetOutOfRangeError
 
 SCAN_BYTES: Final = 1 << 20
@@ -233,6 +233,22 @@ async def written_keys(cluster: Cluster, tp: TopicPartition, offsets: range) -> 
         records, at = await _written_from(cluster, tp, at, SCAN_BYTES)
         keys |= {r.key: r.offset for r in records if r.key is not None and r.offset in offsets}
     return keys
+
+
+async def is_overtaken(cluster: Cluster, append: Append, written: Written) -> bool:
+    """See `Written`."""
+    if append.expected_end is None or not written.offsets:
+        return False
+    first = written.offsets[0]
+    leading_count = sum(read_header(batch).record_count for batch in written.batches[:-1])
+    if first < append.expected_end or first + leading_count != written.offsets[-1]:
+        return True
+    at = append.expected_end
+    while at < first:
+        records, at = await _written_from(cluster, append[:2], at, SCAN_BYTES)
+        if any(append.expected_end <= record.offset < first for record in records):
+            return True
+    return False
 
 
 async def stray_keys(

@@ -24,7 +24,12 @@ from connectors.kafka.producer.batches import BATCH_BYTES, batch_sizes, build_ba
 from connectors.kafka.producer.claims import Claim
 from connectors.kafka.producer.idempotence import PIECE_BYTES_MIN, SENDING_SHARE, IdempotentProducer
 from connectors.kafka.producer.producers import STOP_S
-from connectors.kafka.producer.receipts import WrittenEnds, high_watermarks, read_uncommitted
+from connectors.kafka.producer.receipts import (
+    WrittenEnds,
+    high_watermarks,
+    is_overtaken,
+    read_uncommitted,
+)
 from connectors.kafka.producer.transactions import Transactions
 from connectors.log import (
     Append,
@@ -186,6 +191,9 @@ class KafkaWriter:
         async def write() -> list[Written]:
             await write_some(self._producer, queues.keys() - outside)
             results = [queue.result(ends.get(tp)) for tp, queue in queues.items()]
+            for index, append in enumerate(appends):
+                if await is_overtaken(self._producer.cluster, append, results[index]):
+                    results[index] = results[index]._replace(is_overtaken=True)
             checkpoints = {}
             for tp, records in zip(checkpoint_tps, checkpoint(results), strict=True):
                 part = await self._part(Append(*tp, records))
@@ -321,7 +329,7 @@ class KafkaWriter:
     async def _batch_parts(self, appends: Sequence[Append]) -> list[_Part]:
         """Ask Kafka, in one request, only about the partitions that are not known well enough."""
         parts = {}
-        for topic, partition, _, batches, topic_id, _ in appends:
+        for topic, partition, _, batches, topic_id, *_ in appends:
             tp = (topic, partition)
             limit = self._producer.partitions.known_limit(tp, topic_id)
             if max(map(len, batches), default=0) < limit:
@@ -332,7 +340,7 @@ class KafkaWriter:
         return [parts[append[:2]] for append in appends]
 
     async def _part(self, append: Append, *, may_split: bool = False) -> _Part:
-        topic, partition, records, batches, topic_id, _ = append
+        topic, partition, records, batches, topic_id, *_ = append
         place = (topic, partition)
         sizes = batch_sizes(records)
         largest = max((*sizes, *map(len, batches)), default=0)

@@ -181,7 +181,7 @@ class Appender:
                 span = range(written.offsets[0], written.end.offset)
                 count = sum(read_header(batch).record_count for batch in written.batches)
                 # Super users pass the fence. Aborting keeps an older value from following theirs.
-                if is_by_key and span.stop != compared_to + count:
+                if written.is_overtaken:
                     raise _still_written(divergence.tp)
                 resume_offset = written.resume_offset or next_offset
                 reached = self.progress.after(
@@ -196,6 +196,7 @@ class Appender:
             batches=batches,
             topic_id=divergence.survivor_id,
             is_transactional=has_marker,
+            expected_end=compared_to if is_by_key else None,
         )
         (written,) = await self._writer.append_some([append], [_SLOT], checkpoint)
         self.progress = reached

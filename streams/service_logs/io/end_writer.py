@@ -1,8 +1,8 @@
 """Appends to a log's topic only if no other record has come in between.
 
 Readers let a later term overwrite, and no field of a record can forbid that. The record is written
-in a transaction instead, which commits only if the record stands at the offset where its writer had
-stopped reading.
+in a transaction instead, which commits only if the record is the first from the offset on where its
+writer had stopped reading.
 
 A node that cannot use transactions appends without this check. Two such nodes can both succeed.
 """
@@ -31,20 +31,20 @@ class EndWriter:
         self._topic = topic
 
     async def append_at(self, offset: int, records: Sequence[NewRecord]) -> list[int]:
-        """Store records at exactly this offset, or raise OvertakenError or another LogError."""
-        offsets = list(range(offset, offset + len(records)))
+        """Store records as the first from an offset on, or raise OvertakenError or LogError."""
 
         def check_before_commit(results: list[Written]) -> list[list[NewRecord]]:
             (written,) = results
             if written.refused is not None:
                 raise written.refused
-            if written.offsets != offsets:
+            if written.is_overtaken or written.rest:
                 raise OvertakenError(f"another write to {self._topic} came in between: try again")
             return [[]]
 
-        append = Append(self._topic, 0, batches=[build_batch([record]) for record in records])
-        await self._writer.append_some([append], [(self._topic, 0)], check_before_commit)
-        return offsets
+        batches = [build_batch([record]) for record in records]
+        append = Append(self._topic, 0, batches=batches, expected_end=offset)
+        (written,) = await self._writer.append_some([append], [append[:2]], check_before_commit)
+        return [*range(written.offsets[0], written.offsets[0] + len(records))]
 
 
 @contextlib.asynccontextmanager

@@ -161,6 +161,18 @@ async def test_appends_of_two_leaders(east_nodes, failover):
                     assert (await log.read(node)).entries == entries
 
 
+@pytest.mark.long
+async def test_a_new_leader_appends_where_a_transaction_takes_more_offsets():
+    async with running("east", "west") as world:
+        node = world["east"].node
+        world["east"].cluster.opening_offsets = 1
+        log = await Log("raft").begin(node, FIRST)
+        elected = Entry(FIRST.term + 1, FIRST.index + 1, "elected")
+
+        assert (await log.append(node, elected, committed=True)).outcome == "ok"
+        assert (await log.read(node)).entries == [FIRST, elected]
+
+
 @pytest.mark.long_except("(1, 0)-False")
 @pytest.mark.parametrize(
     ("rises", "failover"),
