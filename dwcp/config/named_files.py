@@ -78,7 +78,10 @@ def check_login_extra(name: str, client: KafkaClientConfig) -> None:
         try:
             importlib.import_module(module)
         except ImportError as error:
-            remedy = f"install the extra `{extra}`: pip install 'dwcp[{extra}] @ git+URL' ({error})"
+            remedy = (
+                f"install the extra `{extra}`: pip install 'dwcp[{extra}] @ git+URL', or "
+                f"pip install '.[{extra}]' in a clone ({error})"
+            )
             if extra == "kerberos":
                 remedy += "; on Debian, that needs gcc and libkrb5-dev"
             raise ConfigError(f"{name}.sasl_mechanism", client.sasl_mechanism, remedy) from error
