@@ -176,6 +176,29 @@ async def test_a_partition_whose_verdicts_are_not_durable_is_published_later():
         assert published(ams)[0] > 1
 
 
+@pytest.mark.parametrize(("writer_count", "notes_in_8_s"), [(1, 2), (2, 8)])
+async def test_reviews_are_noted_each_second_only_where_both_regions_write(
+    writer_count, notes_in_8_s
+):
+    async with running("ams", "iad") as world:
+
+        async def write_for(seconds):
+            for _ in range(4 * seconds):
+                for region in [*world][:writer_count]:
+                    write(region, [0])
+                await pause_s(0.25)
+
+        await write_for(2)
+        ams, iad = (region.node.manager.get(0)._snapshots for region in world)
+        with (
+            patch.object(ams, "note_review", wraps=ams.note_review) as at_ams,
+            patch.object(iad, "note_review", wraps=iad.note_review) as at_iad,
+        ):
+            await write_for(8)
+
+        assert at_ams.call_count == at_iad.call_count == notes_in_8_s
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("writer_count", [1, 2])
 async def test_longer_rounds_are_fewer_even_if_both_regions_write(writer_count):

@@ -85,7 +85,7 @@ class Amender:
         self.changes_end = 0
         self._inherited_end = 0  # the amendments of earlier owners stand before it
         self._writing_from: int | None = None  # the first change that the open transaction amends
-        self._has_news = False  # for the note
+        self._has_new_reviews = self._has_new_copies = False  # since the last note
         self._letters: list[tuple[LogRecord, Refusal]] = []
         self._letter_bytes = 0
         self._refusals: OrderedDict[tuple[int, int], ConflictError] = OrderedDict()
@@ -98,6 +98,11 @@ class Amender:
         """How far the verdicts on our log are durable."""
         end = self.amending.reviewed_end if self._writing_from is None else self._writing_from
         return Reviewed(end, max(self._inherited_end, self.written_end))
+
+    @property
+    def has_unnoted_order(self) -> bool:
+        """Whether a successor would have to guess the order between our changes and copies."""
+        return self._has_new_reviews and self._has_new_copies
 
     async def load(self, positions: Mapping[str, int], end: int) -> None:
         """Find out what earlier owners have reviewed of a log that ends at `end`.
@@ -140,7 +145,7 @@ class Amender:
         self.amending.converted_ms = None if original is None else first.record_time_ms
         outcome = self._state.apply_some(region, entries, self.amending, is_late)
         if outcome.stamps:
-            self._has_news = True
+            self._has_new_reviews = True
             self.changes_end = records[outcome.record_count - 1].offset + 1
         for refusal in self.amending.take_refusals():
             refusal.error.release_frames()
@@ -155,7 +160,7 @@ class Amender:
 
     def note_merged(self, entities: list[Entity]) -> None:
         """Note that another region's changes were applied, which later reviews must see."""
-        self._has_news = True
+        self._has_new_copies = True
         if self._lifecycle.phase is Phase.ACTIVE:
             self.amending.note_merged(entities)
             if self.amending.unwritten_bytes:
@@ -196,7 +201,7 @@ class Amender:
         if self._region not in self._state.switches:
             await _finished(self._start([NewRecord(None, SWITCH)]))
         elif self._snapshots.review_note is None:
-            self._has_news = True
+            self._has_new_reviews = True
             await self.flush()
 
     async def flush(self) -> None:
@@ -271,13 +276,14 @@ class Amender:
                 self.amending.unseen.beyond,
             )
             stored = self._snapshots.review_note
-            is_outdated = self._has_news or (
+            has_news = self._has_new_reviews or self._has_new_copies
+            is_outdated = has_news or (
                 stored
                 and (stored.has_unapplied, stored.unseen) != (note.has_unapplied, note.unseen)
             )
             if not (first or amendments or letters or is_outdated):
                 return
-            self._has_news = False
+            self._has_new_reviews = self._has_new_copies = False
             self._failure = LogUnavailableError("the last write of amendments has failed")
             if letters:  # together, because other regions wait for these verdicts
                 await self._context.letters.write_all([self._letter(*one) for one in letters])
