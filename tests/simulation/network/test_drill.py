@@ -15,6 +15,7 @@ from streams.web.mirror.metrics import drill_metrics
 from tests.harness.acls import APPLICATIONS, acls, enforce, of_rows, stored
 from tests.harness.console_nodes import Regions
 from tests.harness.memory_region import in_background
+from tests.harness.simulated.nodes.seams import Timers
 from tests.harness.waiting import pause_s
 
 FIRST, SECOND = ("t", 0), ("t", 1)
@@ -28,8 +29,8 @@ def write(cluster, tp, count):
 
 
 @pytest.fixture
-async def regions():
-    async with Regions() as regions:
+async def regions(request):
+    async with Regions(getattr(request, "param", Timers.ALL)) as regions:
         regions.west, regions.url = regions.kafka["west"], regions.targets[0].url
         regions.east.create(TopicSpec("t", 2))
         for tp in (FIRST, SECOND):
@@ -151,6 +152,7 @@ async def test_each_missing_right_fails_drill_and_readiness(regions, right, caps
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("regions", [Timers.BESIDE_STATE], indirect=True)  # state needs its marks
 async def test_unknown_rights_are_not_ready_until_a_drill_ignores_them(regions):
     async def verdict():
         await pause_s(36)
