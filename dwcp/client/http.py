@@ -261,7 +261,7 @@ def node_error(url: str, path: str, error: ClientError) -> NodeError:
         return NodeError(str(error), status=status, may_be_done=status == HTTPStatus.SEE_OTHER)
     if lacks_brackets(url):
         return NodeError(f"{url}: write an IPv6 address in brackets, as in http://[::1]:6066")
-    is_absent = f"//{url_host(LOOPBACK)}:" in url and is_unsent(error)
+    is_absent = url.startswith(f"http://{url_host(LOOPBACK)}:") and is_unsent(error)
     hint = " Or start regions on this machine: `dwcp up`" if is_absent else ""
     text = f"{error}: is the node running?{hint}"
     return NodeError(text, status=status, may_be_done=not is_unsent(error))

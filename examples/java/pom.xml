@@ -60,7 +60,7 @@
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-nop</artifactId>
-      <version>2.0.17</version>
+      <version>1.7.36</version> <!-- that of kafka-clients' slf4j-api -->
     </dependency>
   </dependencies>
 

@@ -619,7 +619,8 @@ def _refusal(url: str, status: int, text: bytes) -> DwcpError:
 
 
 def _unreachable(url: str, error: Exception) -> DwcpError:
-    return DwcpError("Unreachable", f"{url}: {str(error) or 'no answer in time'}")
+    text = re.sub(r" ssl:<.*?>", "", str(error))  # aiohttp shows the repr of our TLS context
+    return DwcpError("Unreachable", f"{url}: {text or 'no answer in time'}")
 
 
 @contextlib.contextmanager

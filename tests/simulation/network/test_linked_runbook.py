@@ -135,10 +135,13 @@ async def test_the_runbook_moves_state_keys_and_logs(monkeypatch):
         assert "Failed over" in await types(failover)
         assert await holdings(standby) == (b"ee", 2, "e1 e2 last")
         await work(standby, 3)
+        assert "a failover is in force" not in await types(status)
 
         world.heal()
         await home.start()
         await repeats("dwcp state verify --region eu-west")
+        while "a failover is in force" not in await types(status):
+            await pause_s(1)
         assert "--keep" in await types(plan, exit_code=1)  # both have changed jobs/last
         assert stranded_entry()["index"] == 3
         assert "Failed back" in await types(f"{failback.strip()} --keep us-east")

@@ -156,6 +156,13 @@ def test_a_node_that_is_not_there_is_started_by_up() -> None:
     assert "`dwcp up`" in found.output
 
 
+def test_a_deployed_node_that_is_not_there_is_reported_in_plain_words() -> None:
+    found = run("state", "get", "vm-17", "--url", f"https://{LOOPBACK}:{free_port()}")
+    assert "Cannot connect" in found.output
+    assert "SSLContext" not in found.output
+    assert "`dwcp up`" not in found.output
+
+
 @pytest.mark.parametrize("command", ["deadletter list", "kv dump", "state get vm-17"])
 @pytest.mark.usefixtures("urls")
 def test_a_context_goes_before_the_local_regions(command, monkeypatch, tmp_path):

@@ -44,6 +44,7 @@ async def typed(folder, url, bootstrap):
         timeout=600,
     )
     assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert "SLF4J" not in ended.stderr
     return ended.stdout
 
 
