@@ -36,7 +36,7 @@ class Sender(World):
     def __init__(self, daily_mib=1_024):
         sections = {
             "forecast": {"enabled": True},
-            "state": {"partition_count": 1},
+            "state": {"partition_count": 1, "history_hours": 0},  # its upkeep writes time marks
             "baselines": {"interval_s": 0},
             "link": {"probe_mib_per_day": daily_mib, "data_streams_max": 8},
         }

@@ -140,8 +140,8 @@ async def test_the_runbook_moves_state_keys_and_logs(monkeypatch):
         world.heal()
         await home.start()
         await repeats("dwcp state verify --region eu-west")
-        while "a failover is in force" not in await types(status):
-            await pause_s(1)
+        await pause_s(20)
+        assert "a failover is in force" in await types(status)
         assert "--keep" in await types(plan, exit_code=1)  # both have changed jobs/last
         assert stranded_entry()["index"] == 3
         assert "Failed back" in await types(f"{failback.strip()} --keep us-east")

@@ -98,6 +98,7 @@ async def test_a_plan_that_another_operator_has_overtaken_changes_nothing():
         await loss.run(FAILOVER)
         await loss.revive()
         await loss.run(FAILBACK)
+        await loss.kill()  # else the plan is refused because the region answers
         await waiting.run()
         assert "another command" in waiting.report.parts["topics"].problems[0]
         rules = (await loss.b.node.read("/mirror/rules"))["rules"]
