@@ -225,4 +225,6 @@ class Doctor:
             self._add(target.alias, Problem(Cause.TOPIC_MISMATCH, text))
 
     def _add(self, subject: str, problem: Problem) -> None:
-        self._report.problems.append({"cause": problem.cause, "text": f"{subject}: {problem.text}"})
+        row = {"cause": problem.cause, "text": f"{subject}: {problem.text}"}
+        if row not in self._report.problems:  # flows into one target find the same
+            self._report.problems.append(row)

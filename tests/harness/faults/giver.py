@@ -29,7 +29,7 @@ def record(partition: int, number: int) -> NewRecord:
 
 async def give(address: str, count: int, streams: int, bytes_per_s: float) -> None:
     """Ship the log until the process is killed."""
-    ams = Region("ams", new_cluster(clock=lambda: APPENDED_MS))
+    ams = Region("ams", new_cluster(clock=lambda: APPENDED_MS, is_switched=False))
     for partition in range(PARTITION_COUNT):
         records = [record(partition, number) for number in range(count)]
         await ams.log.append(topics.STATE, partition, records)

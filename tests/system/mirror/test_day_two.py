@@ -37,10 +37,17 @@ def test_the_doctor_names_what_would_keep_run_from_starting(clusters):
     clusters.a.create("dwcp_audit")  # Kafka takes it for the same name as dwcp.audit
     before = clusters.a.topics()
     path = clusters.properties("A->B.enabled = false\nB->A.enabled = true\ntopics = none.*")
-    report = clusters.dwcp("mirror", "doctor", path, exit_code=1)
-    texts = [problem["text"] for problem in report["problems"]]
-    expected = (*UNFIT_AS_TARGET, "dwcp.settings has cleanup.policy", "dwcp.audit could not be")
-    assert [sum(words in text for text in texts) for words in expected] == [1] * len(texts), texts
+    one_replica = path.with_name("one-replica.yaml")
+    one_replica.write_text("state: {replication_factor: 1}")
+    for options, about_creation in (
+        ((), "is above its 1 brokers"),
+        (("--config", one_replica), "dwcp.audit could not be"),
+    ):
+        report = clusters.dwcp("mirror", "doctor", path, *options, exit_code=1)
+        texts = [problem["text"] for problem in report["problems"]]
+        expected = (*UNFIT_AS_TARGET, "dwcp.settings has cleanup.policy", about_creation)
+        counts = [sum(words in text for text in texts) for words in expected]
+        assert counts == [1] * len(texts), texts
     assert clusters.a.topics() == before
 
 

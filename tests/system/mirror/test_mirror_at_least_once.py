@@ -59,7 +59,7 @@ def test_a_kill_before_the_position_repeats_nothing_and_the_topic_moves(tmp_path
             verified = clusters.dwcp("mirror", "verify", "orders", *A_TO_B)
             assert (verified["records"], verified["repeated"]) == (900, 0)
 
-            clusters.dwcp("mirror", "add", "later", *A_TO_B)
+            clusters.dwcp("mirror", "add", "later", *A_TO_B, "--as", "later")
             run.until(lambda: row(run, "later").get("cause") == "NoTransactions", "the refusal")
             assert "--no-transactions" in row(run, "later")["reason"]
             clusters.dwcp("mirror", "add", "later", *A_TO_B, "--as", "later", "--no-transactions")
