@@ -131,19 +131,19 @@ class ThreeBrokers:
     async def prefer(self, broker: Broker) -> None:
         """Make a broker the preferred leader of partitions 0, 3, ... of all but Kafka's topics."""
 
-        def assignment(partition: int) -> tuple[int, list[int], dict]:
+        def assignment(partition: int) -> tuple[int, list[int]]:
             first = self.brokers.index(broker) + partition
-            return partition, [self.brokers[(first + n) % 3].number for n in range(3)], {}
+            return partition, [self.brokers[(first + n) % 3].number for n in range(3)]
 
         admin = AIOKafkaAdminClient(bootstrap_servers=self.bootstrap)
         try:
             await admin.start()
             topics = [
-                (topic["topic"], [*map(assignment, range(len(topic["partitions"])))], {})
+                (topic["topic"], [*map(assignment, range(len(topic["partitions"])))])
                 for topic in await admin.describe_topics()
                 if not topic["is_internal"]
             ]
-            await admin._send_to_controller(AlterPartitionReassignmentsRequest(30_000, topics, {}))
+            await admin._send_to_controller(AlterPartitionReassignmentsRequest(30_000, topics))
         finally:
             await admin.close()
 

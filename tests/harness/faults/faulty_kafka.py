@@ -123,9 +123,9 @@ class FaultyKafka:
     async def _reassign(self, topics, replicas):
         """confluent-kafka has no call for this."""
         cluster = Cluster({"bootstrap_servers": self.bootstrap, "request_timeout_ms": 60_000})
-        rows = [(topic, [(0, replicas, {})], {}) for topic in topics]
+        rows = [(topic, [(0, replicas)]) for topic in topics]
         try:
-            await cluster.administer(AlterPartitionReassignmentsRequest(60_000, rows, {}))
+            await cluster.administer(AlterPartitionReassignmentsRequest(60_000, rows))
         finally:
             await cluster.close()
 

@@ -43,8 +43,8 @@ async def test_acknowledged_records_are_read_right_after_an_election(tmp_path):
         producer = Producer(kafka.config)
 
         for number, replicas in zip(range(ELECTIONS), orders, strict=False):
-            rows = [(TOPIC, [(partition, replicas, {}) for partition in PARTITIONS], {})]
-            await cluster.administer(AlterPartitionReassignmentsRequest(60_000, rows, {}))
+            rows = [(TOPIC, [(partition, replicas) for partition in PARTITIONS])]
+            await cluster.administer(AlterPartitionReassignmentsRequest(60_000, rows))
             for partition in PARTITIONS:
                 producer.produce(TOPIC, b"%d" % number, partition=partition)
                 written.add((partition, b"%d" % number))
