@@ -144,8 +144,8 @@ func TestAnErasureArrivesAfterTheKeysTopicWasRecreated(t *testing.T) {
 	equal(t, advisesRewrap(), false)
 	must(call[object](ctx, east, "/keys/destroy", object{"subject": "patients/erased"}))
 
-	for _, p := range []*Producer{here, there, newProducer(t, "EAST_KAFKA")} {
-		eventually(t, "the erasure", func() bool {
+	for name, p := range map[string]*Producer{"this region's": here, "the peer's": there, "a new": newProducer(t, "EAST_KAFKA")} {
+		eventually(t, "the erasure at "+name+" producer", func() bool {
 			_, err := p.Decrypt(ctx, "patients/erased", erased)
 			return errors.Is(err, ErrNoKey)
 		})
