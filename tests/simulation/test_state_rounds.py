@@ -176,9 +176,9 @@ async def test_a_partition_whose_verdicts_are_not_durable_is_published_later():
         assert published(ams)[0] > 1
 
 
-@pytest.mark.parametrize(("writer_count", "notes_in_8_s"), [(1, 2), (2, 8)])
+@pytest.mark.parametrize(("writer_count", "notes_in_9_s"), [(1, 3), (2, 9)])
 async def test_reviews_are_noted_each_second_only_where_both_regions_write(
-    writer_count, notes_in_8_s
+    writer_count, notes_in_9_s
 ):
     async with running("ams", "iad") as world:
 
@@ -194,9 +194,9 @@ async def test_reviews_are_noted_each_second_only_where_both_regions_write(
             patch.object(ams, "note_review", wraps=ams.note_review) as at_ams,
             patch.object(iad, "note_review", wraps=iad.note_review) as at_iad,
         ):
-            await write_for(8)
+            await write_for(9)
 
-        assert at_ams.call_count == at_iad.call_count == notes_in_8_s
+        assert at_ams.call_count == at_iad.call_count == notes_in_9_s
 
 
 @pytest.mark.long

@@ -12,6 +12,7 @@ Reviews begin after the log's first *switch* record. What stands before it follo
 
 import asyncio
 import contextlib
+import math
 import weakref
 from bisect import bisect_left
 from collections import OrderedDict
@@ -21,6 +22,7 @@ from typing import Final
 
 from connectors.errors import CorruptBatchError
 from connectors.log import LogRecord, NewRecord
+from connectors.timing import now_s
 from schemas.amendments import SWITCH
 from schemas.changes import StateChange
 from schemas.errors import (
@@ -52,6 +54,7 @@ from streams.topics import REPLICA, STATE
 
 UNWRITTEN_BYTES_MAX: Final = 1 << 20  # then applying waits for the transaction
 REFUSALS_KEPT: Final = 10_000  # for the HTTP requests that wait for their changes
+RECENT_NOTE_S: Final = 2.5  # see `note_progress`
 OPEN_TRANSACTION_S: Final = 5.0  # that a recovery waits before it is tried again
 
 
@@ -86,6 +89,7 @@ class Amender:
         self._inherited_end = 0  # the amendments of earlier owners stand before it
         self._writing_from: int | None = None  # the first change that the open transaction amends
         self._has_new_reviews = self._has_new_copies = False  # since the last note
+        self._noted_s = -math.inf
         self._letters: list[tuple[LogRecord, Refusal]] = []
         self._letter_bytes = 0
         self._refusals: OrderedDict[tuple[int, int], ConflictError] = OrderedDict()
@@ -98,11 +102,6 @@ class Amender:
         """How far the verdicts on our log are durable."""
         end = self.amending.reviewed_end if self._writing_from is None else self._writing_from
         return Reviewed(end, max(self._inherited_end, self.written_end))
-
-    @property
-    def has_unnoted_order(self) -> bool:
-        """Whether a successor would have to guess the order between our changes and copies."""
-        return self._has_new_reviews and self._has_new_copies
 
     async def load(self, positions: Mapping[str, int], end: int) -> None:
         """Find out what earlier owners have reviewed of a log that ends at `end`.
@@ -225,10 +224,17 @@ class Amender:
             self.amending.queue(entity_id, draft)
         await self.flush()
 
-    def note_progress(self) -> None:
-        """Start storing how far our log has been reviewed, if that has changed."""
+    def note_progress(self, *, may_wait: bool = False) -> None:
+        """Start storing how far our log has been reviewed, if that has changed.
+
+        The note keeps the order between our changes and copies, which a successor could only guess.
+        With only one of the two there is no such order, so a recent note will do if it `may_wait`.
+        """
         self.amending.forget_applied()
-        self.start_write()
+        has_order = self._has_new_reviews and self._has_new_copies
+        can_wait = may_wait and now_s() < self._noted_s + RECENT_NOTE_S
+        if has_order or self.amending.has_unapplied or not can_wait:
+            self.start_write()
 
     async def store_verdicts(self) -> None:
         """As `flush`, but without a transaction of its own if those under way will do."""
@@ -284,6 +290,7 @@ class Amender:
             if not (first or amendments or letters or is_outdated):
                 return
             self._has_new_reviews = self._has_new_copies = False
+            self._noted_s = now_s()
             self._failure = LogUnavailableError("the last write of amendments has failed")
             if letters:  # together, because other regions wait for these verdicts
                 await self._context.letters.write_all([self._letter(*one) for one in letters])

@@ -25,7 +25,6 @@ COMPRESSION_STEP_BYTES: Final = 64 << 10  # in one turn of the event loop
 COMPRESSION_STEPS: Final = 32  # for each look at the deadlines
 
 # A note about reviews takes a transaction of its own, so a node's partitions take turns.
-# One that has only our changes, or only copies, has no order to lose, and waits the most turns.
 NOTES_AT_ONCE: Final = 4
 NOTE_TURNS_MAX: Final = 4
 
@@ -145,11 +144,10 @@ class Maintenance:
             heard_ms = partition.state.heard_ms
             if all(has_reached(number, region, heard_ms.get(region, 0)) for region in members):
                 partition.cleaner.collect(self._bucket)
-        least_turns = min(NOTE_TURNS_MAX, math.ceil(len(partitions) / NOTES_AT_ONCE))
+        turns = min(NOTE_TURNS_MAX, math.ceil(len(partitions) / NOTES_AT_ONCE))
         for index, partition in enumerate(partitions.values()):
-            turns = least_turns if partition.amender.has_unnoted_order else NOTE_TURNS_MAX
             if (index + self._bucket) % turns == 0:
-                partition.amender.note_progress()
+                partition.amender.note_progress(may_wait=True)
 
     async def watch_logs(self) -> None:
         """Stop partitions whose logs were recreated, truncated or rewritten; sweep added ones."""
