@@ -90,6 +90,7 @@ class Doctor:
         self._on_progress = on_progress
         self._is_read_only = is_read_only
         self._report = Report()
+        self._named: set[tuple[str, str]] = set()  # causes and texts of the report's problems
 
     async def examine(self, overrides: Mapping[str, Any]) -> Report:
         """Raises ConfigError; a cluster that fails is a finding."""
@@ -225,6 +226,7 @@ class Doctor:
             self._add(target.alias, Problem(Cause.TOPIC_MISMATCH, text))
 
     def _add(self, subject: str, problem: Problem) -> None:
-        row = {"cause": problem.cause, "text": f"{subject}: {problem.text}"}
-        if row not in self._report.problems:  # flows into one target find the same
-            self._report.problems.append(row)
+        text = f"{subject}: {problem.text}"
+        if (problem.cause, text) not in self._named:  # flows into one target find the same
+            self._named.add((problem.cause, text))
+            self._report.problems.append({"cause": problem.cause, "text": text})
